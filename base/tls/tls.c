@@ -9,6 +9,7 @@
 #include "base/tls/tls.h"
 #include "base/tls/pki_dir.h"
 #include "base/util/file.h"
+#include "base/util/secret.h"
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -23,6 +24,7 @@
 #define PATH_BYTES 512
 #define PSK_KEY_MAX 64
 #define PSK_FILE_MAX 65536 /* limits the number of keys */
+#define PSK_FILE_MAX_BYTES ((size_t)32 << 20)
 
 /* AES-128 comes first: it is the fastest with hardware support, and no weaker than the rest of
  * the protocol. For TLS 1.2, pre-shared keys come before certificates, because a client that
@@ -86,7 +88,7 @@ static void init_openssl(void)
 static bool parse_psk(const char *line, struct psk *ret)
 {
     const char *colon = strrchr(line, ':'), *hex = colon ? colon + 1 : "";
-    size_t digits = strcspn(hex, "\r\n"), name_len = colon ? (size_t)(colon - line) : 0;
+    size_t digits = strlen(hex), name_len = colon ? (size_t)(colon - line) : 0;
     if (name_len == 0 || name_len >= sizeof ret->name)
         return false;
     if (digits == 0 || digits % 2 || digits / 2 > sizeof ret->key)
@@ -126,24 +128,24 @@ static bool has_psk(const struct psk_list *l, const char *name)
 /* Reads a file of pre-shared keys, with one NAME:HEX in each line. */
 static int read_keys(const char *path, struct psk_list **ret, struct why *why)
 {
-    char line[TLS_PSK_NAME_MAX + 2 * PSK_KEY_MAX + 4];
     struct psk_list *l = NULL;
     struct psk p;
     unsigned number = 0;
     int err = 0;
 
-    FILE *f = fopen(path, "re");
-    if (!f) {
-        err = -errno;
-        why_set(why, "%s: %s", path, strerror(-err));
-        return err;
+    /* This kind keeps the first lines, so that the numbers in the messages are right. */
+    SECRET file = {0};
+    if (secret_read_file(path, SECRET_EXACT, PSK_FILE_MAX_BYTES, &file, why) < 0)
+        return -EINVAL;
+    if (strlen(file.text) != file.len) {
+        why_set(why, "%s is binary or has the encoding UTF-16; save it as UTF-8", path);
+        return -EINVAL;
     }
 
-    while (!err && fgets(line, sizeof line, f)) {
+    for (char *rest = file.text; !err && rest;) {
+        const char *line = secret_trim(strsep(&rest, "\n"));
         number++;
-        while (line[0] == '#' && !strchr(line, '\n') && fgets(line + 1, sizeof line - 1, f))
-            ; /* a comment line may be longer than the buffer */
-        if (line[0] == '#' || line[strspn(line, "\r\n")] == 0)
+        if (line[0] == '#' || line[0] == '\0')
             continue;
 
         if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
@@ -161,10 +163,7 @@ static int read_keys(const char *path, struct psk_list **ret, struct why *why)
         err = -EINVAL;
     }
 
-    fclose(f);
-
-    /* Erase the copies of keys on the stack. */
-    OPENSSL_cleanse(line, sizeof line);
+    /* Erase the copy of a key on the stack. */
     OPENSSL_cleanse(&p, sizeof p);
 
     if (!err && !l) {

@@ -49,7 +49,7 @@ function addSite() {
         ],
         async submit({ name, token, addresses }) {
             await request("POST", "/v1/sites",
-                { name, token, addresses: splitAddresses(addresses) });
+                { name, token: token.trim(), addresses: splitAddresses(addresses) });
             return `The site ${name} was added.`;
         },
     });

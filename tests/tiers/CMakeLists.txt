@@ -106,6 +106,7 @@ set(rows
   "cluster/many_groups          nightly  -        -     45"
   "cluster/socket_clients       nightly  -        -     25"
   "cluster/backup_history       full     nightly  -     5"
+  "cluster/backup_limits        nightly  -        -     40"
   "cluster/backup_open_guide    nightly  -        -     120"
   "cluster/backup_restore       nightly  nightly  -     25"
   "cluster/import_*             nightly  -        -     90"

@@ -39,8 +39,8 @@ unit_tests(base discovery gate parse USES qbd_sim)
 unit_tests(base/rpc refusal rpc USES qbd_sim)
 add_test(NAME sim/load_discovery COMMAND test_gate *_little_traffic)
 set_tests_properties(sim/load_discovery PROPERTIES LABELS sim TIMEOUT ${timeout_s})
-unit_tests(base buf crc32c entry error fair_queue hash log send_window spin table timer uring*
-  USES qbd_base)
+unit_tests(base buf crc32c entry error fair_queue hash json_stream log secret send_window spin table
+  timer uring* USES qbd_base)
 unit_tests(base/uring clock name_cache USES qbd_base)
 unit_tests(base plain USES cluster_rig)
 unit_tests(base wire* USES wire_samples)
@@ -79,7 +79,7 @@ set_tests_properties(unit/tools/test_drive_link unit/tools/test_sandbox
 unit_tests(tools backup_faults USES backup_world)
 set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT ${long_timeout_s})
 unit_tests(tools contents host_lock reader USES qbd_tools)
-target_sources(test_reader PRIVATE
+target_sources(test_reader PRIVATE ${CMAKE_SOURCE_DIR}/tools/nbdkit/scratch.c
   ${CMAKE_SOURCE_DIR}/tools/nbdkit/reader.c ${CMAKE_SOURCE_DIR}/tools/nbdkit/cache.c)
 unit_tests(tools csi_format USES qbd_csi_node)
 

@@ -20,6 +20,7 @@
 #include "base/util/bits.h"
 #include "base/util/file.h"
 #include "base/util/must.h"
+#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "tools/lib/common/program.h"
 
@@ -129,6 +130,7 @@ static enum luks_result format(const struct luks_request *r, int fd, bool is_unf
     if (found < 0)
         return LUKS_FAILED;
 
+    const char *flaw = secret_flaw(r->key, r->key_bytes);
     if (found)
         why_set(why,
                 "%s holds data but no LUKS header, so it is not formatted; copy the data to a new "
@@ -142,6 +144,11 @@ static enum luks_result format(const struct luks_request *r, int fd, bool is_unf
                 "%s is not formatted, because the key has fewer than %u bytes; create a random "
                 "key with: openssl rand -hex 32",
                 a->volume, NEW_KEY_MIN_BYTES);
+    else if (flaw)
+        why_set(why,
+                "%s is not formatted, because the key has %s, which a copy of the key may lose; "
+                "save the key without that",
+                a->volume, flaw);
     else
         return write_header(r, fd, why) < 0 ? LUKS_FAILED : LUKS_OPEN;
     return LUKS_REFUSED;
@@ -219,6 +226,10 @@ enum luks_result luks_open(const struct luks_request *r, struct why *why)
                 "the key does not open %s; use the key with which the volume or its source was "
                 "formatted, including any final newline",
                 a->volume);
+
+        const char *flaw = secret_flaw(r->key, r->key_bytes);
+        if (flaw)
+            why_append(why, "this key has %s", flaw);
         return LUKS_REFUSED;
     }
 

@@ -8,7 +8,7 @@ if(NOT NBDKIT_FOUND)
 endif()
 
 set(shared
-  base/util/file base/util/must base/util/parse base/util/why base/io/error
+  base/util/file base/util/must base/util/parse base/util/secret base/util/why base/io/error
   tools/lib/common/clock tools/lib/common/command tools/lib/common/distro
   tools/lib/transfer/digest tools/lib/transfer/region tools/lib/transfer/s3_xml
   tools/lib/transfer/target_dir tools/lib/transfer/target_s3 tools/lib/transfer/target_timeout
@@ -16,7 +16,7 @@ set(shared
   tools/qbd/backup/engine/manifest tools/qbd/backup/engine/ranges tools/qbd/backup/engine/repo
   tools/qbd/backup/engine/seal)
 list(TRANSFORM shared REPLACE "(.+)" "${CMAKE_SOURCE_DIR}/\\1.c")
-add_library(nbdkit-qbd-plugin MODULE plugin.c reader.c cache.c ${shared})
+add_library(nbdkit-qbd-plugin MODULE plugin.c scratch.c reader.c cache.c ${shared})
 target_link_libraries(nbdkit-qbd-plugin PRIVATE PkgConfig::NBDKIT PkgConfig::OPENSSL
   PkgConfig::JANSSON PkgConfig::ZSTD PkgConfig::CURL PkgConfig::EXPAT Threads::Threads)
 set_target_properties(nbdkit-qbd-plugin PROPERTIES PREFIX "" C_VISIBILITY_PRESET hidden

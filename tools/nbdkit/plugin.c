@@ -9,7 +9,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "tools/nbdkit/reader.h"
+#include "tools/nbdkit/scratch.h"
 #include "tools/qbd/backup/engine/open.h"
 
 /* Before version 1.34, nbdkit aborts if a client hangs up while several threads answer it. That
@@ -26,6 +26,7 @@
 static struct repo repo;
 static struct manifest manifest;
 static struct reader reader;
+static struct scratch scratch;
 
 /* Sets up the reader from the data that qbd backup open has passed: a header and the manifest. */
 static int take_handover(const struct open_handover *handover, size_t bytes, struct why *why)
@@ -43,12 +44,17 @@ static int take_handover(const struct open_handover *handover, size_t bytes, str
     repo = (struct repo){.target = repo_open_target(handover->target, why),
                          .keys = handover->keys,
                          .had_config = handover->had_config};
-    if (!repo.target)
+
+    /* A target that has never answered gets little time, because its name may be wrong. This
+     * request therefore lets the first read wait as long as the later ones. */
+    if (!repo.target || repo_check_present(&repo, why) < 0)
         return -1;
 
     reader_init(&reader, &(struct lineage){&repo, handover->lineage}, &manifest,
                 READER_CACHE_BYTES);
-    return 0;
+
+    const char *directory = getenv("TMPDIR");
+    return scratch_init(&scratch, &reader, directory ? directory : "/var/tmp", why) < 0 ? -1 : 0;
 }
 
 static int plugin_get_ready(void)
@@ -82,46 +88,69 @@ static int64_t plugin_get_size(void *handle)
     return (int64_t)manifest.size_bytes;
 }
 
-static int plugin_can_multi_conn(void *handle)
+static int plugin_can(void *handle)
 {
     return 1;
 }
 
-static void report_failed_read(uint64_t offset, const struct why *why)
+/* Turns the result of a request into that of nbdkit. */
+static int finish(int err, const char *request, uint64_t offset, const struct why *why)
 {
     static _Atomic uint64_t next_report_ms;
-    uint64_t now_ms = clock_now_ms(), due_ms = next_report_ms;
+    if (!err)
+        return 0;
 
+    uint64_t now_ms = clock_now_ms(), due_ms = next_report_ms;
     if (now_ms >= due_ms &&
         atomic_compare_exchange_strong(&next_report_ms, &due_ms, now_ms + REPORT_PAUSE_MS))
-        nbdkit_error("a read of %s at offset %llu has failed: %s", manifest_name(&manifest).s,
-                     (unsigned long long)offset, why->text);
+        nbdkit_error("a %s of %s at offset %llu has failed: %s", request,
+                     manifest_name(&manifest).s, (unsigned long long)offset, why->text);
+
+    nbdkit_set_error(-err);
+    return -1;
 }
 
 static int plugin_pread(void *handle, void *buffer, uint32_t length, uint64_t offset,
                         uint32_t flags)
 {
     struct why why;
-    if (reader_read(&reader, buffer, offset, length, &why) == 0)
-        return 0;
-
-    report_failed_read(offset, &why);
-    nbdkit_set_error(EIO);
-    return -1;
+    return finish(scratch_read(&scratch, buffer, offset, length, &why), "read", offset, &why);
 }
 
+static int plugin_pwrite(void *handle, const void *buffer, uint32_t length, uint64_t offset,
+                         uint32_t flags)
+{
+    struct why why;
+    return finish(scratch_write(&scratch, buffer, offset, length, &why), "write", offset, &why);
+}
+
+static int plugin_zero(void *handle, uint32_t length, uint64_t offset, uint32_t flags)
+{
+    return plugin_pwrite(handle, NULL, length, offset, flags);
+}
+
+/* The writes end with the server, so a flush has nothing to do. */
+static int plugin_flush(void *handle, uint32_t flags)
+{
+    return 0;
+}
+
+/* qemu asks for one extent of a long range at a time, so the loop looks no further than it must. A
+ * hole may span several regions. */
 static int plugin_extents(void *handle, uint32_t length, uint64_t offset, uint32_t flags,
                           struct nbdkit_extents *extents)
 {
     uint64_t end = offset + length;
+    struct reader_extent extent;
     do {
-        struct reader_extent extent = reader_extent(&reader, offset, end - offset);
+        extent = scratch_extent(&scratch, offset, end - offset);
         uint32_t type = extent.is_hole ? NBDKIT_EXTENT_HOLE | NBDKIT_EXTENT_ZERO : 0;
         if (nbdkit_add_extent(extents, offset, extent.length, type) < 0)
             return -1;
 
         offset += extent.length;
-    } while (offset < end && !(flags & NBDKIT_FLAG_REQ_ONE));
+    } while (offset < end &&
+             (!(flags & NBDKIT_FLAG_REQ_ONE) || (extent.is_hole && offset % MAP_BYTES == 0)));
     return 0;
 }
 
@@ -132,8 +161,13 @@ static struct nbdkit_plugin plugin = {
     .get_ready = plugin_get_ready,
     .open = plugin_open,
     .get_size = plugin_get_size,
-    .can_multi_conn = plugin_can_multi_conn,
+    .can_multi_conn = plugin_can,
+    .can_fast_zero = plugin_can,
     .pread = plugin_pread,
+    .pwrite = plugin_pwrite,
+    .zero = plugin_zero,
+    .trim = plugin_zero,
+    .flush = plugin_flush,
     .extents = plugin_extents,
 };
 

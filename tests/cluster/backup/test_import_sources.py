@@ -51,7 +51,9 @@ FORMATS = [
 
 
 def accepts(a, source, raw, options=""):
-    shell(a, f"{IMPORT} {source} good {options}; qbd volume export good - | cmp - {raw}")
+    shell(
+        a, f"{IMPORT} {source} good {options}; qbd volume export good - | cmp - {raw}"
+    )
     shell(a, "qbd volume delete good --now --yes")
 
 
@@ -61,7 +63,9 @@ def cut_contents(a):
         shell(a, f"rm -f disk; truncate -s {mib}M disk; {command}")
         accepts(a, "disk", "disk")
         shell(a, "truncate -s -1M disk")
-        refuses(a, f"{IMPORT} disk bad --format raw --sector-size 512", "incomplete", name)
+        refuses(
+            a, f"{IMPORT} disk bad --format raw --sector-size 512", "incomplete", name
+        )
         refuses(a, f"cat disk | {IMPORT} - bad", "incomplete", name)
     accepts(a, "disk", "disk", "--allow-short")
 
@@ -81,8 +85,16 @@ def cut_images(t, a):
         os.remove(t.path(f"i.{suffix}"))
 
     for image, part, command in (
-        ("a.vmdk", "a-flat.vmdk", "convert -O vmdk -o subformat=monolithicFlat text.raw"),
-        ("b.vmdk", "b-s001.vmdk", "convert -O vmdk -o subformat=twoGbMaxExtentSparse text.raw"),
+        (
+            "a.vmdk",
+            "a-flat.vmdk",
+            "convert -O vmdk -o subformat=monolithicFlat text.raw",
+        ),
+        (
+            "b.vmdk",
+            "b-s001.vmdk",
+            "convert -O vmdk -o subformat=twoGbMaxExtentSparse text.raw",
+        ),
         ("c.qcow2", "c.data", "convert -O qcow2 -o data_file=c.data text.raw"),
     ):
         shell(a, f"qemu-img {command} {image}")
@@ -90,9 +102,14 @@ def cut_images(t, a):
         accepts(a, "top.qcow2", "text.raw", "--follow-backing")
         shell(a, f"truncate -s -3000 {part}")
         for source in image, "top.qcow2":
-            refuses(a, f"{IMPORT} {source} bad --follow-backing", f"{part} is incomplete")
+            refuses(
+                a, f"{IMPORT} {source} bad --follow-backing", f"{part} is incomplete"
+            )
 
-    shell(a, "head -c 32M disk.raw >base; qemu-img create -f qcow2 -b base -F raw top.qcow2 64M")
+    shell(
+        a,
+        "head -c 32M disk.raw >base; qemu-img create -f qcow2 -b base -F raw top.qcow2 64M",
+    )
     refuses(a, f"{IMPORT} top.qcow2 bad --follow-backing", "base is incomplete")
     os.remove(t.path("base"))
     refuses(a, f"{IMPORT} top.qcow2 bad --follow-backing", "backing file", "missing")
@@ -141,7 +158,8 @@ def expensive_image(a):
     shell(a, f"qemu-img create -f vmdk thin.vmdk 1500G; {IMPORT} thin.vmdk thin")
     shell(a, "qbd volume delete thin --now --yes")
     shell(
-        a, "qemu-img create -f qcow2 -o cluster_size=512 big.qcow2 1M; truncate -s 128G big.qcow2"
+        a,
+        "qemu-img create -f qcow2 -o cluster_size=512 big.qcow2 1M; truncate -s 128G big.qcow2",
     )
     for limit in "", "ulimit -v 524288;":
         began = time.monotonic()
@@ -160,14 +178,18 @@ def loop_device(path):
 
 def write_during_import(t, a, source):
     """The writer takes no lock. The limit makes the import last for some seconds."""
-    argv = a.argv("volume", "import", source, "bad", "--replicas", 1, "--bandwidth-limit", "1M")
+    argv = a.argv(
+        "volume", "import", source, "bad", "--replicas", 1, "--bandwidth-limit", "1M"
+    )
     command = t.popen(argv, stderr=subprocess.PIPE, text=True)
     wait_until("the draft exists", lambda: a.json("volume", "list"))
     with open(source, "r+b", buffering=0) as f:
         while command.poll() is None:
             os.pwrite(f.fileno(), b"new", 40 * MIB)
             time.sleep(0.1)
-    require("written during the import" in command.stderr.read(), "the write went unnoticed")
+    require(
+        "written during the import" in command.stderr.read(), "the write went unnoticed"
+    )
 
 
 def sources_in_use(t, a):
@@ -208,12 +230,21 @@ def exported_formats(a):
         ("out.hds", "parallels"),
         ("out.2027-01-01", "raw"),
     ):
-        shell(a, f"qbd volume export vm {name}; qemu-img compare -F {kind} disk.raw {name}")
+        shell(
+            a,
+            f"qbd volume export vm {name}; qemu-img compare -F {kind} disk.raw {name}",
+        )
         shell(a, f"mv {name} nameless")
         accepts(a, "nameless", "disk.raw")
 
-    for name in "out.raw.gz", "out.ova", "out.raw --format qcow2", "out.qcow2 --format raw":
+    for name in (
+        "out.raw.gz",
+        "out.ova",
+        "out.raw --format qcow2",
+        "out.qcow2 --format raw",
+    ):
         refuses(a, f"qbd volume export vm {name}", "promises")
+    refuses(a, "qbd volume export vm nas:out.raw", "address of a server")
 
 
 def scenario(t):

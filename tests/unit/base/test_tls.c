@@ -517,15 +517,19 @@ TEST(wrong_files_are_named)
 {
     static const struct {
         const char *text, *says;
-    } keys[] = {{"", "contains no key"}, {"name\n", ":1: invalid key; expected NAME:HEX"},
-                {"a:00\nb:0\n", ":2:"},  {"a:0x12\n", ":1:"},
-                {":00\n", ":1:"},        {"a:00\n\r\nb:00\na:01\n", ":4: duplicate key a"}};
+    } keys[] = {{"", "is empty"},
+                {"# old\n", "contains no key"},
+                {"name\n", ":1: invalid key; expected NAME:HEX"},
+                {"a:00\nb:0\n", ":2:"},
+                {"a:0x12\n", ":1:"},
+                {":00\n", ":1:"},
+                {"a:00\n\r\nb:00\na:01\n", ":4: duplicate key a"}};
     struct why cause;
     char path[300];
     struct tls *t = NULL;
     snprintf(path, sizeof path, "%s", in_dir("bad.psk"));
     struct tls_options o = {.psk_file = path};
-    assert_int_equal(tls_new(&o, &t, &cause), -ENOENT);
+    assert_int_equal(tls_new(&o, &t, &cause), -EINVAL);
     assert_non_null(strstr(cause.text, "bad.psk: No such file"));
     for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
         FILE *f = fopen(path, "w");

@@ -6,7 +6,7 @@
 
 #include "base/util/must.h"
 #include "tests/lib/test.h"
-#include "tools/nbdkit/reader.h"
+#include "tools/nbdkit/scratch.h"
 
 #define N_PACKS 8u
 #define BLOCKS_OF_PACK 16u
@@ -273,4 +273,84 @@ TEST(lost_ranges_fail_and_are_no_holes)
         assert_true(before.is_hole && before.length == BLOCK_SIZE);
         assert_true(!at.is_hole && at.length == BLOCK_SIZE);
     }
+}
+
+/* ---- writes ---- */
+
+/* These bytes end the region without a map, and begin the last one. */
+#define WINDOW_START (2 * MAP_BYTES - USED_BYTES / 4)
+#define WINDOW_BYTES (USED_BYTES / 2)
+
+static void expect_window(struct scratch *s, const uint8_t *expected)
+{
+    static uint8_t actual[WINDOW_BYTES];
+    assert_int_equal(scratch_read(s, actual, WINDOW_START, WINDOW_BYTES, &why), 0);
+    assert_true(memcmp(actual, expected, WINDOW_BYTES) == 0);
+
+    for (uint64_t at = 0; at < WINDOW_BYTES;) {
+        struct reader_extent extent = scratch_extent(s, WINDOW_START + at, WINDOW_BYTES - at);
+        assert_true(!extent.is_hole || bytes_are_zero(expected + at, extent.length));
+        at += extent.length;
+    }
+}
+
+TEST(writes_and_zeroes_cover_the_backup)
+{
+    static uint8_t expected[WINDOW_BYTES];
+    for (uint64_t i = 0; i < WINDOW_BYTES; i++)
+        expected[i] = expected_byte(WINDOW_START + i);
+
+    struct scratch s;
+    assert_int_equal(scratch_init(&s, &reader, P_tmpdir, &why), 0);
+    for (unsigned i = 0, seed = 1; i < 300; i++) {
+        uint64_t at = (uint64_t)rand_r(&seed) % WINDOW_BYTES;
+        uint64_t length = min_u64(1 + (uint64_t)rand_r(&seed) % READ_MAX_BYTES, WINDOW_BYTES - at);
+        uint8_t value = i % 3 ? (uint8_t)(i | 1) : 0;
+
+        memset(expected + at, value, length);
+        assert_int_equal(
+            scratch_write(&s, value ? expected + at : NULL, WINDOW_START + at, length, &why), 0);
+        expect_window(&s, expected);
+    }
+    scratch_clear(&s);
+}
+
+TEST(a_zeroed_region_is_a_hole_around_later_writes)
+{
+    struct scratch s;
+    uint8_t bytes[2];
+    assert_int_equal(scratch_init(&s, &reader, P_tmpdir, &why), 0);
+    assert_int_equal(scratch_write(&s, NULL, 0, MAP_BYTES, &why), 0);
+    assert_int_equal(scratch_write(&s, "x", BLOCK_SIZE, 1, &why), 0);
+
+    assert_int_equal(scratch_read(&s, bytes, BLOCK_SIZE, 2, &why), 0);
+    assert_memory_equal(bytes, "x", 2);
+    assert_false(scratch_extent(&s, BLOCK_SIZE, UINT32_MAX).is_hole);
+
+    struct reader_extent rest = scratch_extent(&s, (uint64_t)2 * BLOCK_SIZE, UINT32_MAX);
+    assert_true(rest.is_hole && rest.length == MAP_BYTES - (uint64_t)2 * BLOCK_SIZE);
+    assert_int_equal(object[N_PACKS].n_fetches, 0);
+    scratch_clear(&s);
+}
+
+TEST(a_write_to_a_part_of_a_damaged_block_fails)
+{
+    struct scratch s;
+    assert_int_equal(scratch_init(&s, &reader, P_tmpdir, &why), 0);
+    object[0].stored.p[0] ^= 1;
+
+    assert_int_equal(scratch_write(&s, "x", 1, 1, &why), -EIO);
+    assert_int_equal(scratch_read(&s, &(uint8_t){0}, 0, 1, &why), -EIO);
+    scratch_clear(&s);
+}
+
+TEST(a_question_about_one_extent_fetches_only_its_map)
+{
+    struct scratch s;
+    assert_int_equal(scratch_init(&s, &reader, P_tmpdir, &why), 0);
+    assert_int_equal(scratch_extent(&s, 0, UINT32_MAX).length, N_PACKS * BLOCK_SIZE);
+
+    for (unsigned i = 0; i < n_objects; i++)
+        assert_int_equal(object[i].n_fetches, i == N_PACKS);
+    scratch_clear(&s);
 }

@@ -14,6 +14,7 @@
 #include "base/rpc/principal.h"
 #include "base/log/log.h"
 #include "base/util/parse.h"
+#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "tools/csi/controller/controller.h"
 
@@ -21,29 +22,16 @@
 #define RETRY_MS 200u
 #define CREDENTIAL_MAX_BYTES 16384
 
-struct credential {
-    char text[CREDENTIAL_MAX_BYTES];
-};
-
-static int read_credential(const struct managers *m, const char *name, struct credential *ret,
+static int read_credential(const struct managers *m, const char *name, struct secret *ret,
                            struct why *why)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%s/%s", m->credentials, name);
 
-    FILE *f = fopen(path, "re");
-    size_t len = f ? fread(ret->text, 1, sizeof ret->text, f) : 0;
-    bool has_failed = !f || ferror(f);
-    int error = has_failed ? errno : len == sizeof ret->text ? EFBIG : 0;
-    if (f)
-        fclose(f);
-    if (error)
-        return why_set(why, "cannot read %s: %s; see `man qbd-csi`", path, strerror(error));
-
-    while (len > 0 && (ret->text[len - 1] == '\n' || ret->text[len - 1] == '\r'))
-        len--;
-    ret->text[len] = '\0';
-    return len > 0 ? 0 : why_set(why, "the file %s is empty; see `man qbd-csi`", path);
+    enum secret_kind kind = strcmp(name, "password") == 0 ? SECRET_PASSWORD : SECRET_WORD;
+    if (secret_read_file(path, kind, CREDENTIAL_MAX_BYTES, ret, why) < 0)
+        return why_append(why, "see `man qbd-csi`");
+    return 0;
 }
 
 /* Reads the optional list of the keys that managers may have. The certificate alone is not enough,
@@ -52,7 +40,7 @@ static int read_credential(const struct managers *m, const char *name, struct cr
 static int read_manager_keys(const struct managers *m, struct book *keys, struct why *why)
 {
     char path[PATH_MAX], *rest;
-    struct credential all;
+    SECRET all = {0};
     struct pki_digest key;
 
     snprintf(path, sizeof path, "%s/manager-keys", m->credentials);
@@ -63,7 +51,7 @@ static int read_manager_keys(const struct managers *m, struct book *keys, struct
 
     for (char *line = strtok_r(all.text, "\r\n", &rest); line;
          line = strtok_r(NULL, "\r\n", &rest)) {
-        if (!pki_digest_parse(line, &key))
+        if (!pki_digest_parse(secret_trim(line), &key))
             return why_set(why, "each line of %s must be a SHA-256 hash; see `man qbd-csi`", path);
 
         struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, &key);
@@ -81,9 +69,8 @@ static bool is_address(const char *text)
 
 int managers_add_addresses(struct book *book, const char *list, struct why *why)
 {
-    struct credential copy;
-    char *rest = copy.text;
-    TEXT_SET(copy.text, list);
+    char copy[CREDENTIAL_MAX_BYTES + 1], *rest = copy;
+    TEXT_SET(copy, list);
 
     for (const char *address; (address = strsep(&rest, ","));) {
         if (!is_address(address))
@@ -100,7 +87,7 @@ int managers_add_addresses(struct book *book, const char *list, struct why *why)
 /* Without --managers, the addresses come with the credentials, and may change at any time. */
 static int read_addresses(const struct managers *m, struct book *book, struct why *why)
 {
-    struct credential list;
+    SECRET list = {0};
     if (m->book)
         return 0;
     if (read_credential(m, "managers", &list, why) < 0)
@@ -111,10 +98,11 @@ static int read_addresses(const struct managers *m, struct book *book, struct wh
 int managers_start(struct managers *m, struct why *why)
 {
     static const char *const files[] = {"ca-cert.pem", "user", "password"};
-    struct credential unused;
-    for (size_t i = 0; i < ARRAY_LEN(files); i++)
+    for (size_t i = 0; i < ARRAY_LEN(files); i++) {
+        SECRET unused = {0};
         if (read_credential(m, files[i], &unused, why) < 0)
             return -1;
+    }
 
     /* The addresses are only checked here. Each request reads them again. */
     struct book *book = book_new(&(struct uuid){0});
@@ -167,7 +155,8 @@ static void publish_session(struct managers *m, const struct api_client *api, bo
 /* Logs in. It does not wait for a leader, because other calls wait for the login lock. */
 static bool send_login(struct managers *m, struct api_client *api, struct why *why)
 {
-    struct credential user, password;
+    SECRET user = {0};
+    SECRET password = {0};
     TEXT_SET(api->code, "login_failed");
     if (read_credential(m, "user", &user, why) < 0 ||
         read_credential(m, "password", &password, why) < 0)
@@ -180,6 +169,10 @@ static bool send_login(struct managers *m, struct api_client *api, struct why *w
     if (!reply) {
         struct why cause = *why;
         why_set(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
+
+        const char *flaw = secret_flaw(password.text, password.len);
+        if (flaw)
+            why_append(why, "the password has %s", flaw);
         return false;
     }
 
@@ -291,7 +284,7 @@ static struct answer send_request(struct grpc_call *call, CURLM *pool, const cha
 {
     struct managers *m = grpc_state(call);
     struct api_client api = {.pool = pool};
-    struct credential authority;
+    SECRET authority = {0};
     struct answer answer = {0};
     struct why why;
 

@@ -14,7 +14,9 @@
 #include "tools/lib/common/sandbox.h"
 #include "tools/lib/image/image_format.h"
 #include "tools/lib/image/image_internal.h"
+#include "tools/lib/transfer/footprint.h"
 #include "tools/lib/transfer/partial.h"
+#include "tools/lib/transfer/target.h"
 #include "tools/lib/transfer/task.h"
 
 #define POLL_MS 100
@@ -57,12 +59,11 @@ int image_open_stream(struct image *im, bool writes, struct why *why)
 
 /* ---- opening ---- */
 
-/* Explains a path that does not exist. With a colon before its first slash, it means a source that
- * another program can reach. */
+/* Explains a path that does not exist. It may mean a source that another program can reach. */
 static int refuse_missing(const struct image *im, struct why *why)
 {
-    const char *name = im->name, *colon = name + strcspn(name, ":/");
-    if (errno != ENOENT || *colon != ':')
+    const char *name = im->name;
+    if (errno != ENOENT || !target_looks_remote(name))
         return image_fail(im, "read", errno, why);
 
     why_set(why, "%s is no local file and no NBD URI", name);
@@ -238,17 +239,17 @@ int image_read(struct image *im, uint8_t *data, size_t len, struct why *why)
 
 static int count_by_map(struct image *im, uint64_t *ret_bytes, struct why *why)
 {
-    uint64_t blocks = 0;
+    struct footprint footprint = {0};
     struct why cause;
 
     for (struct nbd_source_range r = {0}; r.end < im->size_bytes;) {
         if (nbd_source_find_data(&im->source, r.end, &r, &cause) < 0)
             return explain_failed_read(im, &cause, why);
         if (r.end > r.start)
-            blocks += (r.end + BLOCK_SIZE - 1) / BLOCK_SIZE - r.start / BLOCK_SIZE;
+            footprint_add(&footprint, r.start, r.end - r.start);
     }
 
-    *ret_bytes = blocks * BLOCK_SIZE;
+    *ret_bytes = footprint_bytes(&footprint);
     return 0;
 }
 
@@ -256,20 +257,23 @@ static int count_by_map(struct image *im, uint64_t *ret_bytes, struct why *why)
 static int read_again(struct image *im, uint8_t *buffer, uint64_t *ret_data_bytes,
                       uint64_t *ret_checksum, struct why *why)
 {
-    uint64_t position = im->position, checksum = im->checksum, bytes = 0;
+    uint64_t position = im->position, checksum = im->checksum;
+    struct footprint footprint = {0};
 
     nbd_source_forget_map(&im->source);
     for (im->position = im->checksum = 0; im->position < im->size_bytes;) {
         uint64_t before = im->position;
-        if (task_check(why) < 0 || image_skip_hole(im, why) < 0 ||
-            image_read(im, buffer, IMAGE_BUFFER_BYTES, why) < 0)
+        if (task_check(why) < 0 || image_skip_hole(im, why) < 0)
             return -1;
-        for (size_t at = 0; at < IMAGE_BUFFER_BYTES; at += BLOCK_SIZE)
-            bytes += bytes_are_zero(buffer + at, BLOCK_SIZE) ? 0 : BLOCK_SIZE;
+
+        uint64_t offset = im->position;
+        if (image_read(im, buffer, IMAGE_BUFFER_BYTES, why) < 0)
+            return -1;
+        footprint_add_data(&footprint, offset, buffer, IMAGE_BUFFER_BYTES);
         task_advance(im->position - before);
     }
 
-    *ret_data_bytes = bytes;
+    *ret_data_bytes = footprint_bytes(&footprint);
     *ret_checksum = im->checksum;
     im->position = position;
     im->checksum = checksum;

@@ -56,9 +56,9 @@ static inline bool image_has_map(const struct image *im)
 {
     return im->source.nbd;
 }
-/* Counts the bytes of the blocks that are not zero, and keeps the position. It needs a map. With a
- * NULL `buffer`, it reads only that, and the result is an upper bound. Otherwise it reads the data
- * through that buffer of IMAGE_BUFFER_BYTES. */
+/* Counts the footprint of the blocks that are not zero, and keeps the position. It needs a map.
+ * With a NULL `buffer`, it reads only that, and the result is an upper bound. Otherwise it reads
+ * the data through that buffer of IMAGE_BUFFER_BYTES. */
 MUST_USE int image_count_data(struct image *im, uint8_t *buffer, uint64_t *ret_bytes,
                               struct why *why);
 /* Fills `data`, with zeroes beyond the end of the image. */

@@ -12,6 +12,7 @@
 #include "tools/lib/image/image_format.h"
 #include "tools/lib/image/image_internal.h"
 #include "tools/lib/transfer/partial.h"
+#include "tools/lib/transfer/target.h"
 
 static int format_file(const struct image *im, const char *path, struct why *why)
 {
@@ -34,6 +35,11 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
     if (is_stream)
         return is_stream < 0 ? -1 : 0;
 
+    if (target_looks_remote(im->name))
+        return why_set(why,
+                       "%s looks like the address of a server; give - as the file and pipe it to "
+                       "ssh, or begin a local file of this name with ./",
+                       im->name);
     if (stat(im->name, &st) == 0 && (S_ISBLK(st.st_mode) || S_ISCHR(st.st_mode)))
         return why_set(why, "%s is a device; to overwrite it, give - as the file and add >%s",
                        im->name, im->name);

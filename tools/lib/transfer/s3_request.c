@@ -143,8 +143,8 @@ static struct curl_slist *headers_of(const struct s3_server *s, const struct s3_
 static void set_server(CURL *curl, const struct s3_server *s)
 {
     curl_easy_setopt(curl, CURLOPT_AWS_SIGV4, s->signing);
-    curl_easy_setopt(curl, CURLOPT_USERNAME, s->access_key);
-    curl_easy_setopt(curl, CURLOPT_PASSWORD, s->secret_key);
+    curl_easy_setopt(curl, CURLOPT_USERNAME, s->access_key.text);
+    curl_easy_setopt(curl, CURLOPT_PASSWORD, s->secret_key.text);
     /* The defaults of libcurl are the paths of the system on which it was built. */
     curl_easy_setopt(curl, CURLOPT_CAINFO, s->trust.file);
     curl_easy_setopt(curl, CURLOPT_CAPATH, s->trust.dir);
@@ -267,5 +267,7 @@ void s3_server_clear(struct s3_server *s)
 {
     while (s->n_idle)
         curl_easy_cleanup(s->idle[--s->n_idle]);
+    secret_clear(&s->access_key);
+    secret_clear(&s->secret_key);
     free(s->token_header);
 }

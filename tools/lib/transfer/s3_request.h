@@ -10,6 +10,7 @@
 #include <curl/curl.h>
 #include <pthread.h>
 
+#include "base/util/secret.h"
 #include "tools/lib/common/distro.h"
 #include "tools/lib/transfer/s3_xml.h"
 #include "tools/lib/transfer/task.h"
@@ -22,7 +23,7 @@ struct s3_server {
     char bucket_url[1024];        /* It ends with a slash. */
     char prefix[S3_PREFIX_BYTES]; /* It is empty, or ends with a slash. */
     char signing[96];
-    const char *access_key, *secret_key;
+    struct secret access_key, secret_key;
     struct distro_trust trust, proxy_trust;
     char *token_header; /* From malloc(), or NULL. */
 

@@ -69,6 +69,12 @@ static inline bool target_is_s3(const char *name)
     return strncmp(name, "s3://", 5) == 0;
 }
 
+/* scp, rsync, rclone and restic write HOST:PATH, and Windows writes \\HOST\SHARE. */
+static inline bool target_looks_remote(const char *path)
+{
+    return path[strcspn(path, ":/")] == ':' || path[0] == '\\';
+}
+
 /* These two functions set the reason for an input beyond its limit, and return the errno. */
 static inline int target_refuse_size(const struct target *t, const char *key, size_t max_bytes,
                                      struct why *why)

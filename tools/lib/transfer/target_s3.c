@@ -289,20 +289,32 @@ static int take_location(struct s3_server *s, const char *url, struct why *why)
     return 0;
 }
 
+/* An unset variable leaves `ret` empty. */
+static int take_secret(const char *variable, struct secret *ret, struct why *why)
+{
+    const char *value = variable_or(variable, NULL);
+    if (value && secret_take(variable, value, SECRET_WORD, ret, why) < 0)
+        return -1;
+    if (value && strpbrk(ret->text, "\r\n"))
+        return why_set(why, "%s must not contain a line break", variable);
+    return 0;
+}
+
 static int take_credentials(struct s3_server *s, const char *url, struct why *why)
 {
-    const char *token = variable_or("AWS_SESSION_TOKEN", NULL);
-    s->access_key = variable_or("AWS_ACCESS_KEY_ID", NULL);
-    s->secret_key = variable_or("AWS_SECRET_ACCESS_KEY", NULL);
-    if (!s->access_key || !s->secret_key)
+    SECRET token = {0};
+    if (take_secret("AWS_ACCESS_KEY_ID", &s->access_key, why) < 0 ||
+        take_secret("AWS_SECRET_ACCESS_KEY", &s->secret_key, why) < 0 ||
+        take_secret("AWS_SESSION_TOKEN", &token, why) < 0)
+        return -1;
+
+    if (!s->access_key.text || !s->secret_key.text)
         return why_set(why,
                        "%s needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or "
                        "run the command as root on a host that has them in " TARGET_ENV_PATH,
                        url);
 
-    if (token && strpbrk(token, "\r\n"))
-        return why_set(why, "AWS_SESSION_TOKEN must not contain a line break");
-    if (token && asprintf(&s->token_header, "x-amz-security-token: %s", token) < 0)
+    if (token.text && asprintf(&s->token_header, "x-amz-security-token: %s", token.text) < 0)
         must_fail();
     return 0;
 }

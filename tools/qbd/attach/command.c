@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
  * device and connects it (see tools/device/). */
+#include "base/util/secret.h"
 #include "tools/lib/common/distro.h"
 #include "tools/lib/common/program.h"
 #include "tools/qbd/devices/device.h"
@@ -171,8 +172,7 @@ struct attach_command {
     bool has_unconfirmed_name; /* No manager has said that the recorded volume has the name. */
     struct record_check check;
     bool had_device, had_mapping; /* They existed before this command. */
-    uint8_t key[KEY_MAX_BYTES + 1];
-    size_t key_bytes;
+    struct secret key;
     enum luks_result unlocking;
     struct why unlock_failure;
 };
@@ -181,22 +181,8 @@ struct attach_command {
 
 static int read_key(struct attach_command *c, struct why *why)
 {
-    const char *path = c->arguments.key_file;
-    int err = 0;
-    FILE *file = fopen(path, "re");
-    if (file) {
-        setbuf(file, NULL); /* A buffer would keep a copy of the key. */
-        c->key_bytes = fread(c->key, 1, sizeof c->key, file);
-    }
-
-    if (!file || ferror(file))
-        err = why_set(why, "cannot read the key file %s: %s", path, strerror(errno));
-    else if (c->key_bytes == 0 || c->key_bytes > KEY_MAX_BYTES)
-        err = why_set(why, "the key file %s must have 1 to %u bytes", path, KEY_MAX_BYTES);
-
-    if (file)
-        fclose(file);
-    return err;
+    secret_clear(&c->key);
+    return secret_read_file(c->arguments.key_file, SECRET_EXACT, KEY_MAX_BYTES, &c->key, why);
 }
 
 static enum luks_result unlock(struct attach_command *c)
@@ -204,12 +190,12 @@ static enum luks_result unlock(struct attach_command *c)
     struct luks_request r = {
         &c->cluster,
         &c->attachment,
-        c->key,
-        c->key_bytes,
+        c->key.text,
+        c->key.len,
         c->arguments.format,
         "add --format if it is a new volume, or omit --key-file if it is not encrypted"};
     enum luks_result result = luks_open(&r, &c->unlock_failure);
-    explicit_bzero(c->key, sizeof c->key);
+    secret_clear(&c->key);
     return result;
 }
 

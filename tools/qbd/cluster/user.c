@@ -3,58 +3,50 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/util/secret.h"
 #include "tools/qbd/manage/output.h"
 
 #define PASSWORD_DETAILS                                                                        \
     "On a terminal, the command asks for the password twice. Otherwise it reads one line from " \
     "standard input. A password has at least 8 characters."
 
-/* Returns the length of a line without the CR, LF and NUL characters at its end. */
-static size_t trimmed_length(const char *line, size_t len)
+static int read_line(const char *prompt, struct secret *ret, struct why *why)
 {
-    while (len > 0 && (line[len - 1] == '\r' || line[len - 1] == '\n' || line[len - 1] == '\0'))
-        len--;
-    return len;
+    if (!isatty(STDIN_FILENO))
+        return secret_read_input("the password on standard input", SECRET_PASSWORD, ret, why);
+
+    /* getpass() restores the terminal, and reads from it even if the output is redirected. */
+    const char *typed = getpass(prompt);
+    return secret_take("the password", typed ? typed : "", SECRET_PASSWORD, ret, why);
 }
 
-/* Returns one line as a JSON string. Returns NULL at the end of the input, and for a line that is
- * empty, is no UTF-8, or has a CR or a NUL inside. */
-static json_t *read_secret_line(const char *prompt)
+static json_t *read_new_password(struct why *why)
 {
-    if (isatty(STDIN_FILENO)) {
-        /* getpass() restores the terminal, and reads from it even if the output is redirected. */
-        const char *typed = getpass(prompt);
-        return typed && *typed ? json_string(typed) : NULL;
-    }
+    SECRET password = {0};
+    SECRET again = {0};
+    if (read_line("Password: ", &password, why) < 0 ||
+        (isatty(STDIN_FILENO) && read_line("Repeat it: ", &again, why) < 0))
+        return NULL;
 
-    char *line = NULL;
-    size_t size = 0;
-    ssize_t n = getline(&line, &size, stdin);
-    size_t len = n > 0 ? trimmed_length(line, (size_t)n) : 0;
-
-    /* strcspn() also stops at a NUL. */
-    bool is_one_line = len > 0 && strcspn(line, "\r\n") == len;
-    json_t *text = is_one_line ? json_stringn(line, len) : NULL;
-    free(line);
-    return text;
+    /* The user would not know that such a character is a part of the password. */
+    const char *flaw = secret_flaw(password.text, password.len);
+    json_auto_t *text = strpbrk(password.text, "\r\n") ? NULL : json_string(password.text);
+    if (flaw)
+        why_set(why, "the password has %s; remove that", flaw);
+    else if (!text)
+        why_set(why, "expected a password as one line of UTF-8 on standard input");
+    else if (again.text && strcmp(password.text, again.text) != 0)
+        why_set(why, "the two passwords differ");
+    else
+        return json_incref(text);
+    return NULL;
 }
 
 static json_t *read_password(struct invocation *in)
 {
-    json_t *password = read_secret_line("Password: ");
-    if (!password) {
-        why_set(&in->why,
-                "expected a password as one line of UTF-8 on standard input; nothing was changed");
-        return NULL;
-    }
-
-    json_auto_t *again =
-        isatty(STDIN_FILENO) ? read_secret_line("Repeat it: ") : json_incref(password);
-    if (!json_equal(password, again)) {
-        why_set(&in->why, "the two passwords differ; nothing was changed");
-        json_decref(password);
-        password = NULL;
-    }
+    json_t *password = read_new_password(&in->why);
+    if (!password)
+        why_append(&in->why, "nothing was changed");
     return password;
 }
 

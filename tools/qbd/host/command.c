@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command lines of the commands that change this host. The other files have their steps. */
+#include "base/util/secret.h"
 #include "tools/qbd/agent/agent.h"
 #include "tools/qbd/host/command.h"
 
@@ -173,7 +174,6 @@ int command_cluster_init(int argc, char **argv)
 
 int command_cluster_join(int argc, char **argv)
 {
-    static char token[JOIN_TOKEN_TEXT_MAX];
     const struct option_row options[] = {
         {"witness", NULL,
          "Use the disks of this host only for the catalog, and for the witnesses of volumes with "
@@ -191,17 +191,11 @@ int command_cluster_join(int argc, char **argv)
     parse(line, "a token from qbd cluster token", DIRS_OPTIONAL, argc, argv);
     args.disks.use = DISKS_FORMAT_OR_ADOPT;
 
-    if (strcmp(args.first, "-") == 0 && fgets(token, sizeof token, stdin)) {
-        token[strcspn(token, "\r\n")] = 0;
-        args.first = token;
-    } else if (strlen(args.first) < sizeof token) {
-        /* Other users can read the command line, and formatting the drives takes a while. */
-        strcpy(token, args.first);
-        memset((char *)args.first, 'x', strlen(token));
-        args.first = token;
-    }
-
-    return command_end(argv[0], setup_join(&args.host, args.first, &args.disks, &why), &why);
+    SECRET token = {0};
+    int err = secret_take_argument("the token", args.first, &token, &why);
+    if (!err)
+        err = setup_join(&args.host, token.text, &args.disks, &why);
+    return command_end(argv[0], err, &why);
 }
 
 int command_disk_add(int argc, char **argv)

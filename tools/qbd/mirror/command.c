@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/util/parse.h"
+#include "base/util/secret.h"
 #include "manager/analysis/plan/space.h"
 #include "tools/lib/common/meter.h"
 #include "tools/lib/common/outcome.h"
@@ -47,19 +48,13 @@ static json_t *split_addresses(const char *list)
 
 static int add_site(struct invocation *in)
 {
-    const char *name = in->argument[0], *token = in->argument[1], *address = in->argument[2];
-    char line[JOIN_TOKEN_TEXT_MAX + 2];
-
-    /* A token from standard input does not appear in the process list. */
-    if (strcmp(token, "-") == 0 && fgets(line, sizeof line, stdin)) {
-        line[strcspn(line, "\r\n")] = '\0';
-        token = line;
-    }
-
-    if (greet_site(token, address, &in->why) < 0)
+    const char *name = in->argument[0], *address = in->argument[2];
+    SECRET token = {0};
+    if (secret_take_argument("the token", in->argument[1], &token, &in->why) < 0 ||
+        greet_site(token.text, address, &in->why) < 0)
         return -1;
 
-    json_t *body = json_pack("{ss ss so*}", "name", name, "token", token, "addresses",
+    json_t *body = json_pack("{ss ss so*}", "name", name, "token", token.text, "addresses",
                              address ? split_addresses(address) : NULL);
     return output_result(in, verb_call(in, "POST", body, "/v1/sites"),
                          "added site %s; this cluster can now mirror the volumes that it offers",

@@ -12,6 +12,7 @@
 
 #include "base/api/join_token.h"
 #include "base/log/log.h"
+#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -280,7 +281,7 @@ static int join(struct admission *a, struct why *why)
     char token[JOIN_TOKEN_TEXT_MAX];
     bool has_key = access(host_path(a->host, "tls/client-key.pem").s, F_OK) == 0;
     bool is_wiped = !has_key && find_listed(json_text(secret, "hosts"), a->host->name);
-    if (!file_read_text(token, sizeof token, ADMINISTRATOR_TOKEN) || !token[0]) {
+    if (!file_read_text(token, sizeof token, ADMINISTRATOR_TOKEN) || !secret_trim(token)[0]) {
         if (is_wiped)
             return ask_for_administrator(a, why);
         TEXT_SET(token, json_text(secret, "token"));

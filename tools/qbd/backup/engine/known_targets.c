@@ -2,10 +2,10 @@
 /* See known_targets.h. */
 #include "tools/qbd/backup/engine/known_targets.h"
 
-#include <ctype.h>
 #include <stdlib.h>
 
 #include "base/util/json.h"
+#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "tools/qbd/setup/host.h"
 
@@ -90,15 +90,6 @@ int known_targets_reopen(struct cluster_handle *c, struct repo *r,
 
 /* ---- the managers' credentials ---- */
 
-static char *trim(char *text)
-{
-    while (isspace((uint8_t)*text))
-        text++;
-    for (size_t len = strlen(text); len > 0 && isspace((uint8_t)text[len - 1]);)
-        text[--len] = '\0';
-    return text;
-}
-
 /* Returns a value as systemd reads it from one line of an EnvironmentFile=. It changes the text. */
 static char *unquote(char *value)
 {
@@ -135,9 +126,9 @@ void known_targets_load_credentials(const char *target)
 
     char *line = NULL;
     for (size_t size = 0; getline(&line, &size, f) > 0;) {
-        char *value = line, *name = trim(strsep(&value, "="));
+        char *value = line, *name = secret_trim(strsep(&value, "="));
         if (value && name[0] != '#' && name[0] != ';')
-            setenv(name, unquote(trim(value)), true);
+            setenv(name, unquote(secret_trim(value)), true);
     }
     free(line);
     fclose(f);

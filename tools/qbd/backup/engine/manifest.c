@@ -7,9 +7,21 @@
 #include "base/proto/erasure.h"
 #include "base/proto/membership.h"
 #include "base/util/json.h"
+#include "base/util/json_stream.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+
+#define SIZE_MAX_BYTES (GROUP_BLOCKS_MAX * BLOCK_SIZE)
+/* The limit for all members together, except for the three lists. */
+#define HEAD_MAX_BYTES ((size_t)256 << 10)
+
+/* Makes room for one more item in an array that only this function has grown. */
+static void *make_room(void *array, size_t n, size_t item_bytes)
+{
+    bool is_full = (n & (n - 1)) == 0;
+    return is_full ? must_realloc(array, max_u64(2 * n, 1) * item_bytes) : array;
+}
 
 void manifest_clear(struct manifest *m)
 {
@@ -28,7 +40,7 @@ void manifest_take_layout(struct manifest *m, json_t *json)
 
 void manifest_add_older(struct manifest *m, const struct uuid *id)
 {
-    m->older = must_realloc(m->older, (m->n_older + 1) * sizeof *id);
+    m->older = make_room(m->older, m->n_older, sizeof *id);
     m->older[m->n_older++] = *id;
 }
 
@@ -87,53 +99,55 @@ static bool take_number(json_t *value, uint64_t max, uint64_t *ret)
     return json_is_integer(value) && *ret <= max;
 }
 
-static bool take_regions(json_t *regions, struct manifest *m)
+static bool take_region(void *user, json_t *pair)
 {
-    size_t i;
-    json_t *pair;
-    m->n_regions = json_array_size(regions);
-    m->region = must_calloc(m->n_regions + 1, sizeof *m->region);
+    struct manifest *m = user;
+    struct region_ref r;
+    const char *name = json_string_value(json_array_get(pair, 1));
+    if (!take_number(json_array_get(pair, 0), INT64_MAX, &r.index))
+        return false;
+    if (m->n_regions > 0 && r.index <= m->region[m->n_regions - 1].index)
+        return false;
+    if (!name || !hex_parse(name, &r.map, sizeof r.map))
+        return false;
 
-    json_array_foreach(regions, i, pair) {
-        struct region_ref *r = &m->region[i];
-        const char *name = json_string_value(json_array_get(pair, 1));
-        if (!take_number(json_array_get(pair, 0), (m->size_bytes - 1) / MAP_BYTES, &r->index))
-            return false;
-        if (i > 0 && r->index <= m->region[i - 1].index)
-            return false;
-        if (!name || !hex_parse(name, &r->map, sizeof r->map))
-            return false;
-    }
-    return json_is_array(regions);
+    m->region = make_room(m->region, m->n_regions, sizeof r);
+    m->region[m->n_regions++] = r;
+    return true;
 }
 
-static bool take_older(json_t *older, struct manifest *m)
+static bool take_older(void *user, json_t *text)
 {
-    size_t i;
-    json_t *text;
-    json_array_foreach(older, i, text) {
-        struct uuid id;
-        if (!json_is_string(text) || !hex_parse(json_string_value(text), &id, sizeof id))
-            return false;
-        manifest_add_older(m, &id);
-    }
-    return json_is_array(older);
+    struct uuid id;
+    if (!json_is_string(text) || !hex_parse(json_string_value(text), &id, sizeof id))
+        return false;
+
+    manifest_add_older(user, &id);
+    return true;
 }
 
-static bool take_lost(json_t *lost, struct manifest *m)
+static bool take_lost(void *user, json_t *range)
 {
-    size_t i;
-    json_t *range;
-    json_array_foreach(lost, i, range) {
-        uint64_t offset, length;
-        if (!take_number(json_object_get(range, "offset"), m->size_bytes, &offset) ||
-            !take_number(json_object_get(range, "length"), m->size_bytes - offset, &length))
+    struct manifest *m = user;
+    uint64_t offset, length;
+    if (!take_number(json_object_get(range, "offset"), SIZE_MAX_BYTES, &offset) ||
+        !take_number(json_object_get(range, "length"), SIZE_MAX_BYTES - offset, &length))
+        return false;
+    if (length == 0 || (offset | length) % BLOCK_SIZE != 0)
+        return false;
+
+    ranges_add(&m->lost, offset, length);
+    return true;
+}
+
+static bool lists_fit_size(const struct manifest *m)
+{
+    for (size_t i = 0; i < m->lost.n; i++)
+        if (m->lost.range[i].offset + m->lost.range[i].length > m->size_bytes)
             return false;
-        if (length == 0 || (offset | length) % BLOCK_SIZE != 0)
-            return false;
-        ranges_add(&m->lost, offset, length);
-    }
-    return json_is_array(lost);
+
+    uint64_t last_region = (m->size_bytes - 1) / MAP_BYTES;
+    return m->n_regions == 0 || m->region[m->n_regions - 1].index <= last_region;
 }
 
 static bool take_names(json_t *j, struct manifest *m)
@@ -152,8 +166,7 @@ static bool take_numbers(json_t *j, struct manifest *m)
 {
     if (!take_number(json_object_get(j, "position"), INT64_MAX, &m->position) ||
         !take_number(json_object_get(j, "sequence"), SEQUENCE_MAX, &m->sequence) ||
-        !take_number(json_object_get(j, "size_bytes"), GROUP_BLOCKS_MAX * BLOCK_SIZE,
-                     &m->size_bytes))
+        !take_number(json_object_get(j, "size_bytes"), SIZE_MAX_BYTES, &m->size_bytes))
         return false;
 
     if (m->size_bytes == 0 || m->size_bytes % BLOCK_SIZE != 0)
@@ -166,18 +179,17 @@ static bool take_numbers(json_t *j, struct manifest *m)
 
 bool manifest_decode(const struct blob *b, struct manifest *ret)
 {
+    static const struct json_stream_list lists[] = {
+        {"regions", take_region}, {"older", take_older}, {"lost", take_lost}, {0}};
     struct manifest m = {0};
-    json_auto_t *j = json_loadb((const char *)b->p, b->len, JSON_REJECT_DUPLICATES, NULL);
+    json_auto_t *j = json_stream_load((const char *)b->p, b->len, HEAD_MAX_BYTES, lists, &m);
 
     TEXT_SET(m.created_at, json_text_or(j, "created_at", ""));
     m.sector_bytes = (uint64_t)json_number_or(j, "sector_size_bytes", BLOCK_SIZE);
     manifest_take_layout(&m, j);
 
-    /* The regions and the lost ranges are checked against the size, so they come last. */
-    bool ok = take_names(j, &m) && TEXT_IS_ASCII(m.created_at) && take_numbers(j, &m);
-    ok = ok && take_regions(json_object_get(j, "regions"), &m) &&
-         take_older(json_object_get(j, "older"), &m) && take_lost(json_object_get(j, "lost"), &m);
-
+    bool ok = take_names(j, &m) && TEXT_IS_ASCII(m.created_at) && take_numbers(j, &m) &&
+              lists_fit_size(&m);
     if (ok)
         *ret = m;
     else

@@ -12,9 +12,7 @@
 
 int new_target_check_name(const char *path, struct why *why)
 {
-    /* scp, rsync, rclone and restic write HOST:PATH, and Windows writes \\HOST\SHARE. */
-    bool looks_remote = path[strcspn(path, ":/")] == ':' || path[0] == '\\';
-    if (looks_remote)
+    if (target_looks_remote(path))
         return why_set(why,
                        "\"%.200s\" looks like the address of a server, but a target is a directory "
                        "or s3://BUCKET/PREFIX; mount the share and name its directory, or begin a "

@@ -3,7 +3,6 @@
 #include "tools/qbd/backup/engine/open.h"
 
 #include <ctype.h>
-#include <fcntl.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -13,7 +12,6 @@
 
 #include "base/process/child.h"
 #include "base/util/text.h"
-#include "base/util/units.h"
 #include "tools/lib/common/program.h"
 #include "tools/lib/transfer/task.h"
 
@@ -21,12 +19,9 @@
  * nbdkit, because its plugin needs the libraries of that build. */
 #define PLUGIN "../lib/qbd/nbdkit-qbd-plugin.so"
 #define OWN_NBDKIT "../lib/qbd/nbdkit"
-#define OWN_COW_FILTER "../lib/qbd/nbdkit-cow-filter.so"
 
 #define START_POLL_MS 10u
 #define RUN_POLL_MS 200u
-/* nbdkit keeps two bits in memory for each block of the overlay. This number needs 16 MiB. */
-#define OVERLAY_BLOCKS_MAX (UINT64_C(64) << 20)
 
 /* ---- the lock ---- */
 
@@ -109,35 +104,6 @@ static int write_handover(const struct repo *repo, const struct backup *b, struc
     return is_written ? fd : -1;
 }
 
-/* A write that is smaller than a block of the overlay must first fetch the rest of that block, so
- * the blocks are as small as the memory allows. */
-static uint64_t overlay_block_bytes(uint64_t volume_bytes)
-{
-    uint64_t bytes = BLOCK_SIZE;
-    while (volume_bytes / bytes > OVERLAY_BLOCKS_MAX)
-        bytes *= 2;
-    return bytes;
-}
-
-/* nbdkit sizes its overlay only for the first client, and would then refuse every client. */
-static int check_overlay(uint64_t volume_bytes, struct why *why)
-{
-    char path[PATH_MAX];
-    const char *directory = getenv("TMPDIR") ? getenv("TMPDIR") : "/var/tmp";
-    snprintf(path, sizeof path, "%s/qbd-backup-XXXXXX", directory);
-
-    int fd = mkostemp(path, O_CLOEXEC);
-    bool fits = fd >= 0 && unlink(path) == 0 && ftruncate(fd, (off_t)volume_bytes) == 0;
-    if (!fits)
-        why_set(why,
-                "cannot create a sparse file of %s in %s for the writes: %s; set TMPDIR to another "
-                "directory, such as one on XFS or tmpfs",
-                units_size(volume_bytes).s, directory, strerror(errno));
-    if (fd >= 0)
-        close(fd);
-    return fits ? 0 : -1;
-}
-
 static int execute_server(struct open_backup *o, const char *const argv[], int handover,
                           struct why *why)
 {
@@ -170,30 +136,19 @@ static int execute_server(struct open_backup *o, const char *const argv[], int h
 static int start_server(struct open_backup *o, const struct repo *repo, const struct backup *b,
                         const char *pid_file, struct why *why)
 {
-    char plugin[PATH_MAX], nbdkit[PATH_MAX], filter[PATH_MAX], block_size[64];
+    char plugin[PATH_MAX], nbdkit[PATH_MAX];
     if (program_find_file(PLUGIN, plugin, why) < 0)
         return why_append(why, "install qbd again");
 
-    bool has_own_nbdkit = program_find_file(OWN_NBDKIT, nbdkit, why) == 0;
-    if (!has_own_nbdkit) {
+    if (program_find_file(OWN_NBDKIT, nbdkit, why) < 0)
         TEXT_SET(nbdkit, "nbdkit");
-        TEXT_SET(filter, "cow");
-    } else if (program_find_file(OWN_COW_FILTER, filter, why) < 0) {
-        return why_append(why, "install qbd again");
-    }
-
-    snprintf(block_size, sizeof block_size, "cow-block-size=%llu",
-             (unsigned long long)overlay_block_bytes(b->manifest.size_bytes));
 
     int handover = write_handover(repo, b, why);
     if (handover < 0)
         return -1;
 
-    /* The filter `cow` is always needed: a file system must replay its journal to show all files.
-     * The filter creates its overlay in TMPDIR with the mode 0600, and unlinks it at once. */
-    const char *const argv[] = {nbdkit,    "--foreground", "--log=stderr", "--unix",
-                                o->socket, "--pidfile",    pid_file,       "--filter",
-                                filter,    plugin,         block_size,     NULL};
+    const char *const argv[] = {nbdkit,      "--foreground", "--log=stderr", "--unix", o->socket,
+                                "--pidfile", pid_file,       plugin,         NULL};
     int err = execute_server(o, argv, handover, why);
     close(handover);
     return err;
@@ -219,8 +174,7 @@ int open_backup_start(struct open_backup *o, struct repo *repo, const struct bac
 {
     assert(backup_is_loaded(b));
     *o = (struct open_backup){0};
-    if (check_overlay(b->manifest.size_bytes, why) < 0 || lock_backup(o, repo, b, why) < 0 ||
-        create_directory(o, why) < 0)
+    if (lock_backup(o, repo, b, why) < 0 || create_directory(o, why) < 0)
         return -1;
 
     char pid_file[OPEN_SOCKET_BYTES];

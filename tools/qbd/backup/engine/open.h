@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Serves a backup over NBD, without a cluster (docs/guide/backup.md#open-a-backup). nbdkit is the
- * server, its filter `cow` takes the writes, and the plugin in tools/nbdkit reads the backup. */
+ * server. The plugin in tools/nbdkit reads the backup, and keeps the writes in a file. */
 #ifndef QBD_TOOLS_QBD_BACKUP_ENGINE_OPEN_H
 #define QBD_TOOLS_QBD_BACKUP_ENGINE_OPEN_H
 

@@ -57,6 +57,27 @@ bool repo_decode_config(const struct blob *text, struct repo_config *ret)
     return true;
 }
 
+/* Every byte of a key counts, also in a target that an earlier version has made. */
+static void explain_wrong_key(const struct repo *r, const char *key_file, struct why *why)
+{
+    why_set(why, "%s is the wrong key for %s", key_file, r->target->name);
+    if (r->keys.flaw)
+        why_append(why, "it has %s, which counts as a part of the key", r->keys.flaw);
+    else
+        why_append(why, "a space or a byte order mark in the original file counts too");
+}
+
+/* Nobody could type such a key again, or paste it from a password manager. */
+static int check_new_key(const struct repo *r, struct why *why)
+{
+    if (!r->keys.flaw)
+        return 0;
+    return why_set(why,
+                   "the key file has %s, which a copy of the key would easily lose; save the key "
+                   "without it, as UTF-8",
+                   r->keys.flaw);
+}
+
 static int check_config(struct repo *r, const struct repo_config *config, const char *key_file,
                         struct why *why)
 {
@@ -76,7 +97,7 @@ static int check_config(struct repo *r, const struct repo_config *config, const 
                 "before, its files were replaced, and you must not trust them",
                 name);
     else if (key_file && !digest_equal(&config->key_check, &r->keys.check))
-        why_set(why, "%s is the wrong key for %s", key_file, name);
+        explain_wrong_key(r, key_file, why);
     else
         return 0;
     return -EKEYREJECTED;
@@ -122,7 +143,7 @@ static int open_without_config(struct repo *r, int problem, const struct repo_cr
         return err;
 
     bool is_new = creator && n == 0 && repo_is_damage(problem);
-    if (is_new && creator->check_new(creator, why) < 0)
+    if (is_new && (check_new_key(r, why) < 0 || creator->check_new(creator, why) < 0))
         return -ECANCELED;
     if (is_proven || is_new)
         return write_config(r, problem == -ENOENT ? PUT_NEW : PUT_REPLACE, why);

@@ -19,12 +19,14 @@
 #include "base/proto/client_list.h"
 #include "base/proto/draft.h"
 #include "base/proto/erasure.h"
+#include "base/util/bits.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/backup/engine/lock.h"
+#include "tools/lib/transfer/footprint.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/lib/transfer/host_lock.h"
 
@@ -343,10 +345,56 @@ static int delete_draft(struct restore *r)
     return restore_change_draft(r, "DELETE", "", NULL, &ignored);
 }
 
+struct chunk_count {
+    struct lineage lineage;
+    const struct manifest *manifest;
+    _Atomic uint64_t n_chunks;
+};
+
+static int count_chunks(void *user, uint64_t i, unsigned thread, struct why *why)
+{
+    struct chunk_count *c = user;
+    const struct region_ref *region = &c->manifest->region[i];
+    struct region_map map;
+    int err = repo_get_map(&c->lineage, &region->map,
+                           manifest_region_blocks(c->manifest, region->index), &map, why);
+    if (err) /* The copy reports the damage. */
+        return repo_is_damage(err) ? 0 : -1;
+
+    uint64_t has_data[MAP_BLOCKS / CHUNK_BLOCKS / 64] = {0};
+    for (uint32_t k = 0; k < map.n_packs; k++)
+        for (uint32_t block = 0; block < map.pack[k].n_blocks; block++)
+            if (map.pack[k].place[block] != PLACE_NONE)
+                bit_set(has_data, map.pack[k].place[block] / CHUNK_BLOCKS);
+
+    c->n_chunks += bits_count(has_data, MAP_BLOCKS / CHUNK_BLOCKS);
+    region_map_clear(&map);
+    return 0;
+}
+
+/* The manifest gives an upper bound for the chunks with data. Only if that does not fit are the
+ * maps read twice. */
+static int reserve_for_backup(struct restore *r, struct why *why)
+{
+    const struct manifest *m = &r->rq->backup->manifest;
+    struct footprint need = {.n_blocks = m->data_bytes / BLOCK_SIZE};
+    need.n_chunks = min_u64(need.n_blocks, m->n_regions * (MAP_BLOCKS / CHUNK_BLOCKS));
+    if (restore_reserve(r, footprint_bytes(&need), 0, why) == 0)
+        return 0;
+
+    struct chunk_count count = {.lineage = {r->rq->repo, r->rq->backup->lineage}, .manifest = m};
+    bool bound_is_exact = footprint_bytes(&need) == m->data_bytes;
+    if (!r->lacks_space || bound_is_exact || task_run(m->n_regions, count_chunks, &count, why) < 0)
+        return -1;
+
+    need.n_chunks = count.n_chunks;
+    return restore_reserve(r, footprint_bytes(&need), 0, why);
+}
+
 /* A draft that has data from an earlier command stays, so that the restore can continue later. */
 static int reserve_or_give_up(struct restore *r, struct why *why)
 {
-    if (restore_reserve(r, r->rq->backup->manifest.data_bytes, 0, why) == 0)
+    if (reserve_for_backup(r, why) == 0)
         return 0;
     if (r->copy.is_blank && delete_draft(r) == 0)
         return why_append(why, "nothing was restored");
@@ -498,8 +546,7 @@ int backup_check_room(struct cluster_handle *c, const struct restore_request *rq
         r->draft.size_bytes = restore_size_bytes(r->rq, m->size_bytes);
         restore_name_draft(r);
         locks[n_begun] = restore_lock(r, why);
-        if (locks[n_begun] < 0 || open_draft(r, false, why) < 0 ||
-            restore_reserve(r, m->data_bytes, 0, why) < 0)
+        if (locks[n_begun] < 0 || open_draft(r, false, why) < 0 || reserve_for_backup(r, why) < 0)
             err = why_append(why, "nothing was restored");
     }
 

@@ -9,8 +9,8 @@
 #include <stdlib.h>
 #include <zstd.h>
 
-#include "base/io/error.h"
 #include "base/util/must.h"
+#include "base/util/secret.h"
 
 #define SECRET_MAX_BYTES 4096u
 #define ZSTD_LEVEL 3
@@ -52,28 +52,19 @@ void seal_keys_derive(const void *secret, size_t len, struct seal_keys *ret)
 
 int seal_keys_load(const char *path, struct seal_keys *ret, struct why *why)
 {
-    uint8_t secret[SECRET_MAX_BYTES + 1];
-    FILE *f = fopen(path, "re");
-    size_t size = f ? fread(secret, 1, sizeof secret, f) : 0, len = size;
-    int err = f && !ferror(f)
-                  ? 0
-                  : why_set(why, "cannot read the key file %s: %s", path, error_text(-errno));
-    if (f)
-        fclose(f);
+    SECRET key = {0};
+    struct why cause;
+    if (secret_read_file(path, SECRET_KEY, SECRET_MAX_BYTES, &key, &cause) < 0)
+        return why_set(why, "cannot use the key file: %s", cause.text);
+    if (key.source_bytes < SEAL_SECRET_MIN_BYTES)
+        return why_set(why,
+                       "the key file %s must have %u to %u random bytes; create one with "
+                       "openssl rand -hex 32",
+                       path, SEAL_SECRET_MIN_BYTES, SECRET_MAX_BYTES);
 
-    /* A key that was copied as text must work with or without its line end. */
-    while (len > 0 && (secret[len - 1] == '\n' || secret[len - 1] == '\r'))
-        len--;
-    if (!err && (size < SEAL_SECRET_MIN_BYTES || size > SECRET_MAX_BYTES || len == 0))
-        err = why_set(why,
-                      "the key file %s must have %u to %u random bytes; create one with "
-                      "openssl rand -hex 32",
-                      path, SEAL_SECRET_MIN_BYTES, SECRET_MAX_BYTES);
-
-    if (!err)
-        seal_keys_derive(secret, len, ret);
-    explicit_bzero(secret, sizeof secret);
-    return err;
+    seal_keys_derive(key.text, key.len, ret);
+    ret->flaw = secret_flaw(key.text, key.len);
+    return 0;
 }
 
 #define UNSALTED_BYTES (sizeof(struct digest) - sizeof(uint32_t))

@@ -17,6 +17,7 @@ struct seal_keys {
     bool is_keyed;
     struct digest wrapping, authentication, naming[SEAL_KINDS];
     struct digest check; /* It is public, and tells a wrong key from damage. */
+    const char *flaw;    /* NULL, or the secret_flaw() of the key file. */
 };
 
 void seal_keys_derive(const void *secret, size_t len, struct seal_keys *ret);

@@ -9,6 +9,7 @@
 
 #include "base/util/must.h"
 #include "base/util/text.h"
+#include "tools/lib/transfer/footprint.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/engine/restore_internal.h"
 
@@ -23,7 +24,8 @@ struct import {
     struct image *image;
     pthread_mutex_t image_lock, link_lock;
     uint8_t *buffer[2];
-    bool has_failed_read;                   /* image_lock protects it. */
+    bool has_failed_read;                   /* image_lock protects it, */
+    struct footprint read_data;             /* and this too. */
     uint64_t reserved_bytes, written_bytes; /* link_lock protects them. */
 };
 
@@ -97,9 +99,8 @@ static int reserve_for_file(struct import *i, struct why *why)
 }
 
 /* The size of a stream's data is unknown, so its reservation grows in steps. */
-static int reserve_for_chunk(struct import *i, uint64_t chunk_bytes, struct why *why)
+static int reserve_for_chunk(struct import *i, uint64_t needed, struct why *why)
 {
-    uint64_t needed = i->written_bytes + chunk_bytes;
     if (needed <= i->reserved_bytes)
         return 0;
     if (reserve(i, needed + min_u64(needed / 4, RESERVE_AHEAD_MAX_BYTES), why) == 0)
@@ -107,8 +108,16 @@ static int reserve_for_chunk(struct import *i, uint64_t chunk_bytes, struct why 
     return i->r.lacks_space ? reserve(i, needed, why) : -1;
 }
 
+/* Notes a chunk in the order of the reads. Returns the space that the data needs up to its end. */
+static uint64_t count_chunk(struct import *i, uint64_t offset, const uint8_t *data)
+{
+    footprint_add_data(&i->read_data, offset, data, PACK_BYTES);
+    return footprint_bytes(&i->read_data);
+}
+
 /* Writes the blocks of the chunk that are not zero. The draft of a stream grows if necessary. */
-static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, struct why *why)
+static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, uint64_t needed_bytes,
+                       struct why *why)
 {
     struct pack pack = {0};
     for (uint32_t k = 0; k < PACK_BLOCKS; k++) {
@@ -128,7 +137,7 @@ static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, struct 
      * end. */
     int err = end > i->r.draft.size_bytes ? resize_draft(&i->r, 4 * end, why) : 0;
     if (!err)
-        err = reserve_for_chunk(i, data_bytes, why);
+        err = reserve_for_chunk(i, needed_bytes, why);
     if (!err)
         err = export_write(&i->r.link, offset / MAP_BYTES, &pack, data, why);
     i->written_bytes += err ? 0 : data_bytes;
@@ -152,11 +161,12 @@ static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *
         uint64_t offset = im->position;
         err = err ? err : image_read(im, i->buffer[index], PACK_BYTES, why);
         task_advance(im->position - before);
+        uint64_t needed_bytes = err ? 0 : count_chunk(i, offset, i->buffer[index]);
         i->has_failed_read = err;
         more = im->position < im->size_bytes;
         pthread_mutex_unlock(&i->image_lock);
 
-        if (err || write_chunk(i, offset, i->buffer[index], why) < 0)
+        if (err || write_chunk(i, offset, i->buffer[index], needed_bytes, why) < 0)
             return -1;
     }
     return 0;
@@ -192,7 +202,7 @@ static int fill_draft(struct import *i, struct why *why)
     task_expect("imported", i->image->size_bytes);
     task_advance(i->image->position);
 
-    if (write_chunk(i, 0, i->buffer[0], why) < 0 ||
+    if (write_chunk(i, 0, i->buffer[0], count_chunk(i, 0, i->buffer[0]), why) < 0 ||
         task_run(ARRAY_LEN(i->buffer), copy_chunks, i, why) < 0 || check_image(i, why) < 0 ||
         resize_draft(r, restore_size_bytes(r->rq, i->image->size_bytes), why) < 0)
         return -1;
