@@ -18,6 +18,7 @@
 #include "base/io/error.h"
 #include "base/log/log.h"
 #include "base/uring/clock.h"
+#include "base/uring/name_cache.h"
 #include "base/util/units.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
@@ -202,6 +203,7 @@ static int open_service(void *user, unsigned thread)
         .connections_max = connections_max(f->size.threads),
         .admits_local = f->node.config.admits_local,
         .pid = (int)getpid(),
+        .recall_name = name_cache_recall,
         .payload_limit_bytes = f->size.payload_bytes,
         .retain_bytes = RETAIN_BYTES,
         .retain_total_bytes = f->size.retain_bytes,

@@ -89,6 +89,15 @@ bool writer_lock_bars(const struct writer_lock *lock, const struct writer *write
     return false;
 }
 
+unsigned label_count_bars(const struct label *label)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    unsigned n = 0;
+    while (n < WRITERS_BARRED_MAX && lock.barred[n] != 0)
+        n++;
+    return n;
+}
+
 /* L3: the client may have cached blocks that another writer has changed since. */
 static bool has_missed_writer(const struct writer_lock *lock, const struct writer_claim *claim)
 {
@@ -113,6 +122,15 @@ enum writer_verdict writer_lock_judge(const struct label *label, const struct wr
     if (!writer_lock_is_held(&lock))
         return WRITER_NEEDS_LOCK;
     return writer_equal(&lock.writer, &claim->writer) ? WRITER_MAY_WRITE : WRITER_REFUSED;
+}
+
+/* L3: the client's next connection would get a new serial. A bar would break the lock of a machine
+ * that has since taken it on another connection. */
+bool writer_lock_needs_bar(const struct label *label, const struct writer_claim *claim)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    return claim->reconnects && writer_lock_judge(label, claim) == WRITER_REFUSED &&
+           !writer_lock_bars(&lock, &claim->writer) && !writer_equal(&lock.writer, &claim->writer);
 }
 
 bool writer_lock_may_exclude(const struct label *from, const struct label *to)

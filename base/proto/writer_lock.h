@@ -35,6 +35,7 @@ static_assert(sizeof(struct writer_lock) == LABEL_SPARE_BYTES, "the lock fills t
 struct writer_claim {
     struct writer writer; /* All zero if the lock does not concern the connection. */
     uint32_t serial;      /* That of the lock when the connection was first admitted. */
+    bool reconnects;      /* The client uses +single, so it connects again and keeps its cache. */
 };
 
 enum writer_verdict { WRITER_MAY_WRITE, WRITER_NEEDS_LOCK, WRITER_REFUSED };
@@ -56,8 +57,11 @@ static inline bool writer_lock_is_held(const struct writer_lock *lock)
 }
 
 bool writer_lock_bars(const struct writer_lock *lock, const struct writer *writer);
+unsigned label_count_bars(const struct label *label);
 /* Decides about a write. The caller knows that the cluster has WRITER_LOCK_LEVEL. */
 enum writer_verdict writer_lock_judge(const struct label *label, const struct writer_claim *claim);
+/* Returns true if the writer must be barred before it learns that a write was refused. */
+bool writer_lock_needs_bar(const struct label *label, const struct writer_claim *claim);
 /* Returns true if a client that may write under `from` may have lost that right under `to`. */
 bool writer_lock_may_exclude(const struct label *from, const struct label *to);
 /* Returns true if the list has an element that admits the writer. */

@@ -283,6 +283,14 @@ int name_cache_resolve(const char *host, struct name_ips *ret)
     return resolve(host, false, ret);
 }
 
+bool name_cache_recall(const char *host, struct name_ips *ret)
+{
+    lock();
+    bool is_saved = read_answer(json_object_get(cache.answers, host), ret);
+    unlock();
+    return is_saved;
+}
+
 void name_cache_refresh(const char *host)
 {
     resolve(host, true, &(struct name_ips){0});

@@ -27,6 +27,8 @@ struct name_ips {
  * answer, this blocks for at most NAME_PATIENCE_MS, and otherwise until the lookup ends. Returns 0,
  * -ENXIO if the name is not known, -EREMOTEIO if no name server answers, or another -errno. */
 MUST_USE int name_cache_resolve(const char *host, struct name_ips *ret);
+/* Gives the saved answer, and asks no name server. Returns false if there is none. */
+bool name_cache_recall(const char *host, struct name_ips *ret);
 /* Waits for the end of a lookup, so that the next call has the newest answer. */
 void name_cache_refresh(const char *host);
 

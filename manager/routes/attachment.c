@@ -149,7 +149,7 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     if (!a->force && !a->shared && !is_exclusive && check_no_sharer(c, l) < 0)
         return -EPERM;
 
-    if (resets && !a->force && writer_yield_to_host(c, l, a->host) < 0)
+    if (resets && !a->force && writer_yield_to_host(c, l, a->host, a->op.rq) < 0)
         return -EPERM;
 
     if (label_is(l, IS_LOCKED) && resets)

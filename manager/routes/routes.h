@@ -121,7 +121,8 @@ bool disks_prepare_removal(struct operation *op, const struct inventory_node *di
 
 /* Before an exclusive attachment without force: ends the host's own lock. Returns 0, or a refusal
  * of the change if another machine has the lock. */
-MUST_USE int writer_yield_to_host(struct change *c, struct label *label, const char *host);
+MUST_USE int writer_yield_to_host(struct change *c, struct label *label, const char *host,
+                                  const struct api_request *rq);
 /* Before the label gets this list of clients: ends the lock of a writer that the list removes. */
 void writer_follow_list(struct change *c, struct label *label, const char *list);
 /* Lifts the bars of these valid elements. Returns a new array of those that the list should get. */

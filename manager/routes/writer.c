@@ -2,14 +2,18 @@
 /* What the requests of operators do to the writer's lock (docs/internals/writer-lock.md). */
 #include "manager/routes/routes.h"
 
-int writer_yield_to_host(struct change *c, struct label *label, const char *host)
+int writer_yield_to_host(struct change *c, struct label *label, const char *host,
+                         const struct api_request *rq)
 {
     struct writer_lock lock = label_writer_lock(label);
     struct writer own = writer_of_element(host), loopback = writer_of_element(WRITER_ON_LOOPBACK);
     if (!writer_lock_is_held(&lock))
         return 0;
 
-    if (!writer_equal(&lock.writer, &own) && !writer_equal(&lock.writer, &loopback))
+    /* A client host is known by its address while it uses NBD without TLS. */
+    bool has_address =
+        rq->host && strcmp(rq->host, host) == 0 && strcmp(rq->address, lock.writer.name) == 0;
+    if (!writer_equal(&lock.writer, &own) && !writer_equal(&lock.writer, &loopback) && !has_address)
         return change_refuse(c, -EPERM,
                              "it is in use by %s, which has the writer's lock; disconnect that "
                              "machine first, or use --force if it is dead",

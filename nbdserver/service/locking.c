@@ -7,7 +7,9 @@
 #include <arpa/inet.h>
 
 #include "base/proto/permit.h"
+#include "base/uring/name_cache.h"
 #include "base/util/mark.h"
+#include "base/util/parse.h"
 #include "base/util/text.h"
 #include "nbdserver/service/served.h"
 
@@ -15,6 +17,8 @@
 #define DISC_WAIT_NS NS_PER_S
 /* It waits this long for a writer that is known to leave. */
 #define RELEASE_WAIT_NS (10 * NS_PER_S)
+/* A client that connects again does so within this time. qemu pauses for up to 16 s. */
+#define RECONNECT_NS (20 * NS_PER_S)
 
 static const struct label *label_of(const struct served_volume *sv)
 {
@@ -41,15 +45,34 @@ static bool find_entrance(const struct service *s, const struct export_client *c
                             : book_find(s->options.book, &s->options.identity, ret);
 }
 
-static bool find_by_address(const struct book *book, const char *peer, struct node *ret)
+static bool has_address(const struct service *s, const struct node *frontend,
+                        const struct in6_addr *wanted)
 {
-    struct in6_addr wanted, address;
+    struct in6_addr address;
+    if (client_address_parse(frontend->client_address, &address))
+        return IN6_ARE_ADDR_EQUAL(&address, wanted);
+
+    /* The host was set up with a name. */
+    struct host_port parts;
+    struct name_ips ips;
+    if (parse_host_port(frontend->client_address, &parts) < 0 || !s->options.recall_name ||
+        !s->options.recall_name(parts.host, &ips))
+        return false;
+
+    for (unsigned i = 0; i < ips.n; i++)
+        if (client_ip_parse(ips.ip[i], &address) && IN6_ARE_ADDR_EQUAL(&address, wanted))
+            return true;
+    return false;
+}
+
+static bool find_by_address(const struct service *s, const char *peer, struct node *ret)
+{
+    struct in6_addr wanted;
     if (!client_address_parse(peer, &wanted))
         return false;
 
-    for (uint32_t cursor = 0; book_next(book, ROLE_FRONTEND, &cursor, ret);)
-        if (client_address_parse(ret->client_address, &address) &&
-            IN6_ARE_ADDR_EQUAL(&address, &wanted))
+    for (uint32_t cursor = 0; book_next(s->options.book, ROLE_FRONTEND, &cursor, ret);)
+        if (has_address(s, ret, &wanted))
             return true;
     return false;
 }
@@ -63,9 +86,8 @@ static struct access_element identify(const struct service *s, const struct expo
     if (c->who.host[0] || c->who.psk[0])
         return element;
 
-    bool is_storage_host = is_on_loopback
-                               ? find_entrance(s, c, &frontend)
-                               : find_by_address(s->options.book, c->who.address, &frontend);
+    bool is_storage_host = is_on_loopback ? find_entrance(s, c, &frontend)
+                                          : find_by_address(s, c->who.address, &frontend);
     if (is_storage_host && frontend.host[0] && !client_address_is_loopback(frontend.client_address))
         TEXT_SET(element.text, frontend.host);
     else if (is_on_loopback)
@@ -75,7 +97,7 @@ static struct access_element identify(const struct service *s, const struct expo
 
 void locking_identify(const struct service *s, struct export_client *c)
 {
-    c->claim = (struct writer_claim){0};
+    c->claim = (struct writer_claim){.reconnects = c->asked.single};
     if (!c->asked.has_token && !c->read_only)
         c->claim.writer = writer_of_element(identify(s, c).text);
 }
@@ -212,8 +234,17 @@ void locking_enter(struct admission *a)
 
 /* ---- taking and releasing ---- */
 
-/* L5: the last connection to end decides. One that has never written releases nothing, because it
- * may be a mere `qemu-img info` while the real writer is between two connections. */
+/* A writer may have been idle since a failover. But a connection that has not written may also be a
+ * mere `qemu-img info`, while the real writer is between two connections. */
+static bool is_writer_itself(const struct admission *a)
+{
+    const struct export_client *c = a->client;
+    bool is_old = io_now(a->volume->service->reactor) - a->joined_ns >= RECONNECT_NS;
+    bool is_last = label_is(label_of(a->volume), IS_LOCKED) && !locking_has_connection(a->volume);
+    return c->has_sent_write || (is_last && (c->asked.single || is_old));
+}
+
+/* L5: the last connection to end decides. */
 void locking_leave(struct admission *a)
 {
     struct served_volume *sv = a->volume;
@@ -228,7 +259,7 @@ void locking_leave(struct admission *a)
     bool is_left_over = nbd_client_heard_ns(c) < sv->departure.joined_ns;
     bool may_return = !c->has_left && !is_left_over;
 
-    if (c->has_left && c->has_sent_write)
+    if (c->has_left && is_writer_itself(a))
         sv->departure = (struct departure){c->claim.writer.id, a->joined_ns};
     else if (may_return && sv->departure.writer_id == c->claim.writer.id)
         sv->departure = (struct departure){0};
@@ -257,11 +288,20 @@ static const struct writer *find_unlocked_writer(const struct served_volume *sv)
     return NULL;
 }
 
-bool locking_edit(void *served_volume, const struct writer *waiter, struct label *next)
+bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct label *next)
 {
     struct served_volume *sv = served_volume;
     if (!has_level(sv) || (next->flags & LABEL_MULTI_WRITER))
         return false;
+
+    if (waiter && writer_lock_needs_bar(next, waiter)) {
+        MARK("lock: a writer that connects again is barred");
+        log_warning("volume %s: %s is barred, because it has tried to write on a connection that "
+                    "was open during another machine's lock",
+                    next->name, waiter->writer.name);
+        writer_lock_bar(next, &waiter->writer);
+        return true;
+    }
 
     /* L2: no write of the old writer may follow the release. */
     if (label_is(next, IS_LOCKED)) {
@@ -273,8 +313,8 @@ bool locking_edit(void *served_volume, const struct writer *waiter, struct label
     }
 
     const struct writer *writer = find_unlocked_writer(sv);
-    if (!writer)
-        writer = waiter;
+    if (!writer && waiter)
+        writer = &waiter->writer;
 
     /* L7: the upgrade must not stop a cluster file system, or a volume that can have no lock. */
     if (needs_multi_writer(sv) || (writer && !label_has_room_for_lock(next))) {

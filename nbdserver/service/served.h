@@ -24,7 +24,7 @@
 /* A relay allows half the burst, so that its requests rarely wait again at the holder. */
 #define RELAY_BURST_NS (LIMITER_BURST_NS / 2)
 
-/* The last connection that has written and was ended on purpose. All zeroes mean "none". */
+/* The last connection of a writer that was ended on purpose. All zeroes mean "none". */
 struct departure {
     uint32_t writer_id;
     uint64_t joined_ns;
@@ -171,7 +171,7 @@ bool locking_is_off(const struct served_volume *sv);
 /* Has the lock taken or released if that is due. Call it about once a second. */
 void locking_review(struct served_volume *sv);
 /* See edit_lock and allows_change in struct volume_callbacks. */
-bool locking_edit(void *served_volume, const struct writer *waiter, struct label *next);
+bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct label *next);
 bool locking_allows_change(const struct served_volume *sv, const struct label *to, struct why *why);
 
 /* ---- nbdserver/service/forward.c ---- */

@@ -32,6 +32,8 @@
 /* A service keeps at most this many volumes open that have no client and no unanswered command. */
 #define SERVICE_IDLE_VOLUMES_MAX 64u
 
+struct name_ips;
+
 struct service_options {
     struct book *book; /* Must live as long as the service. */
     /* The name that other front ends see as the holder. Must live as long as the service. */
@@ -55,6 +57,8 @@ struct service_options {
     struct tls *client_tls;     /* The credentials for NBD clients, or NULL. */
     bool client_tls_is_cluster; /* See tls_is_cluster in nbdserver/nbd/conn.h. */
     bool tls_required;          /* NBD clients must use TLS, whatever the cluster's settings say. */
+    /* Gives the addresses of a host's name without waiting, or returns false. It may be NULL. */
+    bool (*recall_name)(const char *host, struct name_ips *ret);
 };
 
 struct service_callbacks { /* Each callback may be NULL. */

@@ -78,11 +78,11 @@ struct volume_callbacks {
     /* Called before each change. To refuse it, describe the clients in `why` and return false. */
     bool (*allows_change)(void *user, const struct group_command *command, struct why *why);
     /*
-     * Called when the label may change, while the writes of `waiter` need the writer's lock, or
+     * Called when the label may change, while a write of `waiter` needs the lock or a bar, or
      * after volume_review_lock(). `waiter` may be NULL. Return true after editing `next`, which is
      * a copy of the label. An owner whose clients have claims needs this callback.
      */
-    bool (*edit_lock)(void *user, const struct writer *waiter, struct label *next);
+    bool (*edit_lock)(void *user, const struct writer_claim *waiter, struct label *next);
     void *user;
 };
 

@@ -17,6 +17,14 @@ static enum writer_verdict judge(const struct volume *v, const struct writer_cla
     return has_level && claim->writer.id != 0 ? writer_lock_judge(label, claim) : WRITER_MAY_WRITE;
 }
 
+/* Returns true if the label must change before a write can get its answer. */
+static bool must_wait(const struct volume *v, const struct writer_claim *claim)
+{
+    enum writer_verdict verdict = judge(v, claim);
+    return verdict == WRITER_NEEDS_LOCK ||
+           (verdict == WRITER_REFUSED && writer_lock_needs_bar(&v->lead->membership.label, claim));
+}
+
 static void start_write(struct volume *v, struct export_request *r)
 {
     /* A predecessor may have left undecided entries in any group, and only a new session decides
@@ -30,7 +38,8 @@ static void refuse(struct volume *v, struct export_request *r, const struct writ
 {
     MARK("lock: a write is refused");
     r->error = EPERM;
-    if (memcmp(claim, &v->write_gate.refused, sizeof *claim) == 0)
+    const struct writer_claim *last = &v->write_gate.refused;
+    if (claim->serial == last->serial && writer_equal(&claim->writer, &last->writer))
         return;
 
     v->write_gate.refused = *claim;
@@ -44,7 +53,7 @@ void write_gate_submit(struct volume *v, struct export_request *r)
     enum writer_verdict verdict = r->client ? judge(v, &r->client->claim) : WRITER_MAY_WRITE;
     if (verdict == WRITER_MAY_WRITE) {
         start_write(v, r);
-    } else if (verdict == WRITER_REFUSED) {
+    } else if (!must_wait(v, &r->client->claim)) {
         refuse(v, r, &r->client->claim);
     } else {
         /* L1: the op only waits. It copies the claim, because a write may outlive its client. */
@@ -59,7 +68,7 @@ static struct volume_op *find_decided(struct volume *v)
 {
     list_for_each(l, &v->write_gate.waiting) {
         struct volume_op *op = container_of(l, struct volume_op, link);
-        if (op->request->abandoned || judge(v, &op->claim) != WRITER_NEEDS_LOCK)
+        if (op->request->abandoned || !must_wait(v, &op->claim))
             return op;
     }
     return NULL;
@@ -95,10 +104,10 @@ static void change_lock(struct volume *v)
 {
     struct write_gate *gate = &v->write_gate;
     struct group_command command = {.membership = v->lead->membership};
-    const struct writer *waiter =
+    const struct writer_claim *waiter =
         list_empty(&gate->waiting)
             ? NULL
-            : &container_of(gate->waiting.next, struct volume_op, link)->claim.writer;
+            : &container_of(gate->waiting.next, struct volume_op, link)->claim;
 
     if (!v->cb.edit_lock(v->cb.user, waiter, &command.membership.label)) {
         /* A release waits for the writes that have outlived their connection. */

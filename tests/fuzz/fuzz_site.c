@@ -91,7 +91,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (n_lines = 0; rest && n_lines < LINES_MAX; n_lines++) {
         char *text = strsep(&rest, "\n");
         const char *word = strsep(&text, " ");
-        lines[n_lines] = (struct line){word, text ? text : ""};
+        lines[n_lines] = (struct line){word, text ? text : "", false};
     }
 
     mirror_setup(NULL);

@@ -312,6 +312,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     json_object_set_new(o, "attachments", health_attachments(in, g));
     json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(label).writer.name));
     json_put_flag(o, "writer_connected", health_writer_is_connected(in->inventory, g));
+    json_put_count(o, "barred_writers", label_count_bars(label));
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);
     health_count(o, "connections", v.n_clients);

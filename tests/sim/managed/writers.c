@@ -27,9 +27,11 @@ static const char *const addresses[MACHINES] = {"192.0.2.21", "192.0.2.22"};
 /* One connection, from its beginning. It stays after the end, because its writes may be late. */
 struct visit {
     struct racer *machine;
+    uint64_t began_ns;
     bool is_open, has_written;
     bool may_be_refused; /* Since it began, the other has had the lock, or a lock was broken. */
     bool is_outdated;    /* The same has happened since its handshake. */
+    bool was_barred;     /* A label has barred its machine since it began. */
 };
 
 struct sent_write {
@@ -55,7 +57,7 @@ struct racer {
     struct race *race;
     const char *address;
     bool is_single;         /* It uses +single, and so has one connection at a time. */
-    unsigned n_departures;  /* The connections that have written, and were ended on purpose. */
+    unsigned n_departures;  /* The connections whose end may release its lock (L5). */
     unsigned n_releases;    /* The locks that have ended without the operator. */
     uint64_t unlocked_tick; /* When its last lock ended. */
     struct slot slot[CONNECTIONS];
@@ -97,6 +99,15 @@ static bool is_locked_out(struct racer *m)
     return owner && owner != m;
 }
 
+static bool is_barred(const struct racer *m)
+{
+    struct writer_lock lock = label_writer_lock(&m->race->label);
+    char element[64];
+    snprintf(element, sizeof element, "plain:%s/32", m->address);
+    struct writer writer = writer_of_element(element);
+    return writer_lock_bars(&lock, &writer);
+}
+
 /* ---- the chosen log ---- */
 
 static void outdate(struct racer *m)
@@ -128,9 +139,12 @@ static void follow_label(struct race *r, const struct label *label, uint64_t tic
         old->unlocked_tick = tick;
 
     r->label = *label;
-    for_each_machine(m, r)
+    for_each_machine(m, r) {
         if (is_locked_out(m) || is_broken || has_new_token)
             outdate(m);
+        if (m->slot->visit && is_barred(m))
+            m->slot->visit->was_barred = true;
+    }
 }
 
 /* A further group may choose an entry after the lead group has ended the lock, but it keeps the
@@ -200,7 +214,10 @@ static void dial(struct slot *c)
 
     c->has_verdict = false;
     c->visit = must_calloc(1, sizeof *c->visit);
-    *c->visit = (struct visit){.machine = c->machine, .may_be_refused = is_locked_out(c->machine)};
+    *c->visit = (struct visit){.machine = c->machine,
+                               .began_ns = io_now(c->nbd.reactor),
+                               .may_be_refused = is_locked_out(c->machine),
+                               .was_barred = is_barred(c->machine)};
     nbd_client_connect(&c->nbd, &(struct nbd_client_options){
                                     .address = c->address,
                                     .export_name = c->machine->is_single ? "race+single" : "race",
@@ -237,7 +254,8 @@ static void send_write(struct slot *c)
 static void hang_up(struct slot *c, bool sends_disc)
 {
     struct racer *m = c->machine;
-    m->n_departures += c->visit->has_written && (sends_disc || !m->is_single);
+    bool is_old = io_now(c->nbd.reactor) - c->visit->began_ns >= 20 * NS_PER_S;
+    m->n_departures += m->is_single ? sends_disc : c->visit->has_written || is_old;
     m->race->is_deciding = true;
     if (sends_disc)
         nbd_client_disconnect(&c->nbd);
@@ -292,6 +310,8 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
                         (io->error == NBD_ENOSPC && EXEMPT(full_disk, s->trial.may_be_full));
     if (io->error == NBD_EPERM && !c->visit->may_be_refused)
         fail_machine(c->machine, "a write is refused for its own lock");
+    else if (io->error == NBD_EPERM && c->machine->is_single && !c->visit->was_barred)
+        fail_machine(c->machine, "a write is refused, but it could be repeated after a reconnect");
     else if (io->error && io->error != NBD_EPERM && !is_explained)
         fail_machine(c->machine, strerror((int)io->error));
 }

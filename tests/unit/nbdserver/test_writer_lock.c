@@ -81,7 +81,24 @@ TEST(a_connection_that_has_seen_another_writer_never_writes)
     assert_int_equal(result_of(send_write(early, 0, BLOCK_SIZE, 2)), NBD_EPERM);
 }
 
-TEST(that_holds_for_a_connection_whose_standby_was_cut_off_meanwhile)
+TEST(a_client_that_would_connect_again_is_barred_by_its_refused_write)
+{
+    struct nbd_client *guest = enter_from(B, "fe1", "db+single");
+    struct nbd_client *writer = write_from(A, "fe2", "db");
+    send_write(guest, 0, BLOCK_SIZE, 2);
+    expect_disconnected(guest);
+    expect_bytes(writer, 0, BLOCK_SIZE, 1);
+    fill(writer, 0, BLOCK_SIZE, 3);
+    leave(writer);
+
+    use_machine(B);
+    expect_refusal("fe1", "db+single", NBD_REP_ERR_POLICY, "qbd volume allow db");
+    assert_int_equal(json_number_or(show(), "barred_writers", 0), 1);
+    change("'add_clients':['plain:" B "/32']");
+    write_from(B, "fe1", "db+single");
+}
+
+TEST(a_connection_whose_standby_was_cut_off_meanwhile_never_writes)
 {
     struct nbd_client *keeper = enter_from(A, "fe1", "db+ro");
     struct nbd_client *early = enter_from(B, "fe2", "db");
@@ -127,6 +144,19 @@ TEST(the_lock_stays_unless_its_writer_leaves_on_purpose)
         leave(write_from(A, frontend, "db+single"));
         expect_writer("");
     }
+}
+
+TEST(a_writer_that_was_idle_since_a_failover_releases_the_lock)
+{
+    hang_up(write_from(A, "fe1", "db+single"));
+    leave(enter("fe2", "db+single"));
+    expect_writer("");
+
+    hang_up(write_from(A, "fe1", "db+single"));
+    struct nbd_client *c = enter("fe2", "db");
+    pass_s(21);
+    leave(c);
+    expect_writer("");
 }
 
 TEST(a_connection_from_before_a_reboot_does_not_keep_the_lock_after_its_end)

@@ -309,6 +309,19 @@ static bool print_ended_lock(const char *volume, json_t *reply)
     return client;
 }
 
+/* An operator who repeats the command would otherwise bar the machine that has taken over. */
+static int confirm_end_of_lock(json_t *volume, struct why *why)
+{
+    struct why loss;
+    if (!json_flag(volume, "writer_connected") || !isatty(STDIN_FILENO))
+        return 0;
+
+    why_set(&loss,
+            "ends the writer's lock of %s, which is still connected or has died only just now",
+            json_text(volume, "writer"));
+    return command_confirm(loss.text, why);
+}
+
 /* Ends an attachment of which this host has no file: that of another host, or one whose qbd attach
  * was interrupted. */
 static int detach_unrecorded(struct cluster_handle *c, const struct attachment *attachment,
@@ -316,6 +329,9 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
 {
     json_auto_t *list =
         cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", attachment->volume);
+    if (force && confirm_end_of_lock(json_array_get(list, 0), why) < 0)
+        return -1;
+
     const char *host = json_text_or(json_array_get(list, 0), "attached_to", NULL);
     json_auto_t *reply =
         list ? cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?%s%s",

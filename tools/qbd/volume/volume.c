@@ -132,6 +132,12 @@ static void add_texts(json_t *volume)
             volume, "writer_text",
             json_sprintf("%s%s", json_text(volume, "writer"),
                          json_flag(volume, "writer_connected") ? "" : "(not_connected)"));
+    if (json_number_or(volume, "barred_writers", 0) > 0)
+        json_object_set_new(
+            volume, "barred_text",
+            json_sprintf("%" PRId64
+                         "; the refusal that each gets has the command that allows it again",
+                         json_number_or(volume, "barred_writers", 0)));
     json_object_set(volume, "rollback_text",
                     json_object_get(json_object_get(volume, "rollback"), "message"));
 
@@ -368,6 +374,7 @@ static int show_volume(struct invocation *in)
                                                  {"parts:", "part_count"},
                                                  {"attached to:", "attached_text"},
                                                  {"writer:", "writer_text"},
+                                                 {"barred:", "barred_text"},
                                                  {"local share:", "local_text"},
                                                  {"locality:", "locality_text"},
                                                  {"holder:", "holder"},
