@@ -34,7 +34,9 @@ class NameServer:
             record = b""
             if address and asks_for_ipv4:
                 record = b"\xc0\x0c\0\1\0\1\0\0\0\0\0\4" + socket.inet_aton(address)
-            header = bytes([0x85, 0x80 if address else 0x83, 0, 1, 0, bool(record), 0, 0, 0, 0])
+            header = bytes(
+                [0x85, 0x80 if address else 0x83, 0, 1, 0, bool(record), 0, 0, 0, 0]
+            )
             if not self.is_silent:
                 self.socket.sendto(query[:2] + header + query[12:end] + record, peer)
 
@@ -74,6 +76,34 @@ def use_volume(t, storage, client, pattern):
     run([*storage.prefix, "qemu-io", "-f", "raw", "-c", f"read -P {pattern} 0 4M", uri])
 
 
+def is_one_writer(host, other):
+    """It writes through loopback, and meanwhile with its address through another front end."""
+    host.qbd(
+        "volume",
+        "create",
+        "plain",
+        "4M",
+        "--clients",
+        "plain:127.0.0.0/8,plain:192.0.2.0/24",
+    )
+    script = (
+        "h.pwrite(bytes(512), 0); second = nbd.NBD();"
+        f"second.connect_uri('nbd://{other}/plain'); second.pwrite(bytes(512), 0)"
+    )
+    run(
+        [
+            *host.prefix,
+            sys.executable,
+            "-m",
+            "nbd",
+            "-u",
+            "nbd://127.0.0.1/plain",
+            "-c",
+            script,
+        ]
+    )
+
+
 def move(host, server, address):
     host.qbd("cluster", "stop")
     ip("address flush dev eth0", host.prefix)
@@ -85,7 +115,9 @@ def move(host, server, address):
 def scenario(t):
     make_switch()
     server = NameServer(t)
-    a, b, c, client = hosts = [make_host(t, number).shorten_sockets() for number in range(1, 5)]
+    a, b, c, client = hosts = [
+        make_host(t, number).shorten_sockets() for number in range(1, 5)
+    ]
     for host in a, b, c:
         server.records[f"{host.name}.example.org"] = host.address
         host.address = f"{host.name}.example.org"
@@ -98,6 +130,7 @@ def scenario(t):
     a.qbd("volume", "create", "db", "64M")
     for name, address in server.records.items():
         await_saved(hosts, name, address)
+    is_one_writer(b, server.records[c.address])
 
     say("all hosts boot without a name server")
     server.is_silent = True
