@@ -5,11 +5,11 @@
  * - Both contexts of a struct tls come from the same reading of its files.
  * - An OpenSSL session keeps the context that it was created from, and so keeps that context's
  *   keys. */
+#include "base/input/secret.h"
 #include "base/io/error.h"
 #include "base/tls/tls.h"
 #include "base/tls/pki_dir.h"
 #include "base/util/file.h"
-#include "base/util/secret.h"
 
 #include <errno.h>
 #include <openssl/err.h>

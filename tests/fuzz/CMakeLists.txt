@@ -4,7 +4,7 @@
 if(NOT TARGET nbd_harness)
   return() # without cmocka: they use the unit tests' harnesses
 endif()
-add_library(fuzz_frames STATIC frames.c)
+add_library(fuzz_frames STATIC common/frames.c)
 target_link_libraries(fuzz_frames PUBLIC qbd_base)
 
 add_custom_target(fuzzers)

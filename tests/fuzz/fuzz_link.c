@@ -4,7 +4,7 @@
  *
  * Whatever the answers are, each request is answered once, no write succeeds that fewer than two
  * replicas said they have, and nothing of the volume is left when it is closed. */
-#include "tests/fuzz/frames.h"
+#include "tests/fuzz/common/frames.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
 #include "tests/lib/test.h"

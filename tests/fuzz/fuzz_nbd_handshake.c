@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The NBD handshake: the input is all that a client sends. Each option that came whole gets exactly
  * one final reply, in order, until the client enters transmission or the connection ends. */
-#include "tests/fuzz/nbd.h"
+#include "tests/fuzz/common/nbd.h"
 
 struct replies {
     const uint8_t *p;

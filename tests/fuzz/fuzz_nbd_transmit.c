@@ -2,7 +2,7 @@
 /* NBD requests, with headers of either kind: the input is how the client entered transmission, and
  * all that it sends then. Each request that came whole gets exactly one reply; what is read is what
  * the writes before it left; a plain request within the export succeeds. */
-#include "tests/fuzz/nbd.h"
+#include "tests/fuzz/common/nbd.h"
 
 struct connection {
     struct harness h;

@@ -4,7 +4,7 @@
  *
  * It answers by the rules, the volume goes on serving, and in the end nothing is left. */
 #include "nbdserver/service/service.h"
-#include "tests/fuzz/frames.h"
+#include "tests/fuzz/common/frames.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
 #define FRAMES_MAX 64u

@@ -4,7 +4,7 @@
  *
  * Whatever that is, it answers by the rules, its memory stays bounded and is given back, its log
  * can be recovered, and no promise that it gave is forgotten unless the group is dropped. */
-#include "tests/fuzz/frames.h"
+#include "tests/fuzz/common/frames.h"
 #include "tests/lib/replica/replica_harness.h"
 
 #define FRAMES_MAX 100u

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Messages: whatever a frame holds, it is refused with a sentence or understood; what was
  * understood is encoded to the same bytes again. */
-#include "tests/fuzz/frames.h"
+#include "tests/fuzz/common/frames.h"
 
 #define ARENA_BYTES (UINT64_C(8) << 20)
 

@@ -17,10 +17,10 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/input/secret.h"
 #include "base/util/bits.h"
 #include "base/util/file.h"
 #include "base/util/must.h"
-#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "tools/lib/common/program.h"
 

@@ -34,9 +34,7 @@ class NameServer:
             record = b""
             if address and asks_for_ipv4:
                 record = b"\xc0\x0c\0\1\0\1\0\0\0\0\0\4" + socket.inet_aton(address)
-            header = bytes(
-                [0x85, 0x80 if address else 0x83, 0, 1, 0, bool(record), 0, 0, 0, 0]
-            )
+            header = bytes([0x85, 0x80 if address else 0x83, 0, 1, 0, bool(record), 0, 0, 0, 0])
             if not self.is_silent:
                 self.socket.sendto(query[:2] + header + query[12:end] + record, peer)
 
@@ -115,9 +113,7 @@ def move(host, server, address):
 def scenario(t):
     make_switch()
     server = NameServer(t)
-    a, b, c, client = hosts = [
-        make_host(t, number).shorten_sockets() for number in range(1, 5)
-    ]
+    a, b, c, client = hosts = [make_host(t, number).shorten_sockets() for number in range(1, 5)]
     for host in a, b, c:
         server.records[f"{host.name}.example.org"] = host.address
         host.address = f"{host.name}.example.org"

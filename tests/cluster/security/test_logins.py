@@ -150,8 +150,8 @@ def sessions(c, page, operator):
     add_user(c, "bob", PASSWORD)
     require(not stays(third) and stays(operator), "a session has outlived its user")
     require("8 to 256" in add_user(c, "eve", "short", check=False).stderr, "a short password")
-    for broken in f"{PASSWORD}\rmore", f"{PASSWORD}\0more":
-        require("as one line" in add_user(c, "eve", broken, check=False).stderr, repr(broken))
+    for broken, cause in (f"{PASSWORD}\rmore", "as one line"), (f"{PASSWORD}\0more", "a NUL"):
+        require(cause in add_user(c, "eve", broken, check=False).stderr, repr(broken))
     require([u["name"] for u in c.json("user", "list")] == ["ann", "bob"], "the users")
     require("$y$" not in c.tool("user", "list", "--json").stdout, "the list has a hash")
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Records frames in the format of tests/fuzz/frames.h. They have no payload, and `flags` holds
- * the connection and the pause before the frame. */
+/* Records frames in the format of tests/fuzz/common/frames.h. They have no payload, and `flags`
+ * holds the connection and the pause before the frame. */
 #include "tests/lib/base/record.h"
 
 #include <errno.h>

@@ -125,6 +125,7 @@ TEST(further_groups_show_one_instant)
 TEST(the_pause_lasts_until_the_snapshot_has_its_slot)
 {
     static char block[BLOCK_SIZE];
+    turn_lock_off(); /* The second client is on another machine. */
     dependent_writes_start("dW");
     finish("first");
     connect_client("fe2", "db");
@@ -400,6 +401,7 @@ TEST(a_pause_ends_with_its_session)
 TEST(further_requests_do_not_extend_a_pause_and_reads_continue)
 {
     char block[BLOCK_SIZE];
+    turn_lock_off(); /* The second client is on another machine. */
     dependent_writes_start("Dd");
     connect_client("fe2", "db");
     pause_db();

@@ -11,10 +11,10 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/input/secret.h"
 #include "base/rpc/principal.h"
 #include "base/log/log.h"
 #include "base/util/parse.h"
-#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "tools/csi/controller/controller.h"
 

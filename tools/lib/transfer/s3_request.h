@@ -10,7 +10,7 @@
 #include <curl/curl.h>
 #include <pthread.h>
 
-#include "base/util/secret.h"
+#include "base/input/secret.h"
 #include "tools/lib/common/distro.h"
 #include "tools/lib/transfer/s3_xml.h"
 #include "tools/lib/transfer/task.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
  * device and connects it (see tools/device/). */
-#include "base/util/secret.h"
+#include "base/input/secret.h"
 #include "tools/lib/common/distro.h"
 #include "tools/lib/common/program.h"
 #include "tools/qbd/devices/device.h"

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/util/secret.h"
+#include "base/input/secret.h"
 #include "tools/qbd/manage/output.h"
 
 #define PASSWORD_DETAILS                                                                        \

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command lines of the commands that change this host. The other files have their steps. */
-#include "base/util/secret.h"
+#include "base/input/secret.h"
 #include "tools/qbd/agent/agent.h"
 #include "tools/qbd/host/command.h"
 

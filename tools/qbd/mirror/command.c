@@ -3,8 +3,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/input/secret.h"
 #include "base/util/parse.h"
-#include "base/util/secret.h"
 #include "manager/analysis/plan/space.h"
 #include "tools/lib/common/meter.h"
 #include "tools/lib/common/outcome.h"

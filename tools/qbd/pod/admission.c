@@ -11,8 +11,8 @@
 #include <unistd.h>
 
 #include "base/api/join_token.h"
+#include "base/input/secret.h"
 #include "base/log/log.h"
-#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"

@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/input/secret.h"
 #include "base/util/json.h"
-#include "base/util/secret.h"
 #include "base/util/text.h"
 #include "tools/qbd/setup/host.h"
 

@@ -4,10 +4,10 @@
 
 #include <stdlib.h>
 
+#include "base/input/json_stream.h"
 #include "base/proto/erasure.h"
 #include "base/proto/membership.h"
 #include "base/util/json.h"
-#include "base/util/json_stream.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"

@@ -9,8 +9,8 @@
 #include <stdlib.h>
 #include <zstd.h>
 
+#include "base/input/secret.h"
 #include "base/util/must.h"
-#include "base/util/secret.h"
 
 #define SECRET_MAX_BYTES 4096u
 #define ZSTD_LEVEL 3

@@ -2,7 +2,7 @@
 /* The reader of objects with long lists, compared with jansson's own. */
 #include <string.h>
 
-#include "base/util/json_stream.h"
+#include "base/input/json_stream.h"
 #include "tests/lib/test.h"
 
 static bool collect(void *user, json_t *item)

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* An NBD server for the fuzzers: that of the unit tests, with exports so small that no request
  * takes long. */
-#ifndef QBD_TESTS_FUZZ_NBD_H
-#define QBD_TESTS_FUZZ_NBD_H
+#ifndef QBD_TESTS_FUZZ_COMMON_NBD_H
+#define QBD_TESTS_FUZZ_COMMON_NBD_H
 
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/nbdserver/nbd_harness.h"

@@ -4,8 +4,8 @@
  * Editors, password managers and Windows add invisible characters to a text: a byte order mark, a
  * space or a carriage return. The reader removes them where they cannot be a part of the secret.
  * Elsewhere they stay, because stored data depends on them, and secret_flaw() names them. */
-#ifndef QBD_BASE_UTIL_SECRET_H
-#define QBD_BASE_UTIL_SECRET_H
+#ifndef QBD_BASE_INPUT_SECRET_H
+#define QBD_BASE_INPUT_SECRET_H
 
 #include "base/util/why.h"
 

@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
-#include "base/util/secret.h"
+#include "base/input/secret.h"
 #include "tests/lib/test.h"
 
 #define BOM "\xef\xbb\xbf"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "tests/fuzz/frames.h"
+#include "tests/fuzz/common/frames.h"
 
 #include "base/util/crc32c.h"
 #include "base/proto/format.h"

@@ -4,8 +4,8 @@
  * A parsed value takes up to 50 times the memory of its text. The long lists are therefore parsed
  * one item at a time, and the rest of the object has a limit. jansson parses every value. This file
  * only reads the punctuation between them. */
-#ifndef QBD_BASE_UTIL_JSON_STREAM_H
-#define QBD_BASE_UTIL_JSON_STREAM_H
+#ifndef QBD_BASE_INPUT_JSON_STREAM_H
+#define QBD_BASE_INPUT_JSON_STREAM_H
 
 #include <jansson.h>
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See json_stream.h. */
-#include "base/util/json_stream.h"
+#include "base/input/json_stream.h"
 
 #include <string.h>
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See secret.h. The reads use no stream, whose buffer would keep a copy of the secret. */
-#include "base/util/secret.h"
+#include "base/input/secret.h"
 
 #include <errno.h>
 #include <fcntl.h>

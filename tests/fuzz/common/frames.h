@@ -5,8 +5,8 @@
  * are made up, and the checksums of header, body and blocks are made right, so that what is behind
  * the checksums is reached. The header's field `flags`, which is 0 on the wire, says how a frame is
  * meant. */
-#ifndef QBD_TESTS_FUZZ_FRAMES_H
-#define QBD_TESTS_FUZZ_FRAMES_H
+#ifndef QBD_TESTS_FUZZ_COMMON_FRAMES_H
+#define QBD_TESTS_FUZZ_COMMON_FRAMES_H
 
 #include "base/wire/wire.h"
 #include "tests/fuzz/fuzz.h"
