@@ -72,7 +72,8 @@ static bool is_utf16(const uint8_t *p, size_t len)
     if (len < 8)
         return false;
 
-    bool is_little_endian = p[0] == 0xff && p[1] == 0xfe && (p[3] | p[5] | p[7]) == 0;
+    bool has_mark_or_letter = (p[0] == 0xff && p[1] == 0xfe) || (p[0] && p[1] == 0);
+    bool is_little_endian = has_mark_or_letter && (p[3] | p[5] | p[7]) == 0 && p[2] && p[4];
     bool is_big_endian = p[0] == 0xfe && p[1] == 0xff && (p[2] | p[4] | p[6]) == 0;
     return is_little_endian || is_big_endian;
 }

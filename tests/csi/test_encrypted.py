@@ -26,9 +26,7 @@ UNFINISHED = b"qbd is writing a LUKS header\n".ljust(BLOCK, b"\0")
 
 
 def write_files(rig):
-    rig.sh(
-        f"printf {KEY} >/run/key; printf {WRONG} >/run/wrong; printf short >/run/short"
-    )
+    rig.sh(f"printf {KEY} >/run/key; printf {WRONG} >/run/wrong; printf short >/run/short")
     for name, text in ("secret", SECRET), ("plain", PLAIN):
         rig.sh(f"printf '{text}%16d' $(seq 1024) >/run/{name}")  # These are 64 KiB.
 
@@ -43,10 +41,7 @@ def require_refused(rig, v, options, words):
     r = rig.sh(f"qbd attach {v.name} --key-file {options}", check=False)
     require(r.returncode == 3 and words in r.stdout, r)
     require(v.read(0, HEADER) == before, f"{v.name} was written")
-    require(
-        not rig.storage.json("volume", "show", v.name).get("attached_to"),
-        "it is exclusive",
-    )
+    require(not rig.storage.json("volume", "show", v.name).get("attached_to"), "it is exclusive")
     require_clean(rig)
 
 
@@ -54,18 +49,14 @@ def require_refused(rig, v, options, words):
 
 
 def formatting(rig, vault):
-    rig.require_failure(
-        "qbd attach vault --key-file /run/missing", "cannot read /run/missing"
-    )
+    rig.require_failure("qbd attach vault --key-file /run/missing", "cannot read /run/missing")
     require_refused(rig, vault, "/run/key", "has no LUKS header")
     require_refused(rig, vault, "/run/short --format", "fewer than 32 bytes")
     used = Volume(rig, "used", None, "1G").write(900 * MIB, os.urandom(BLOCK))
     require_refused(rig, used, "/run/key --format", "holds data")
     require_refused(rig, used.write(0, UNFINISHED), "/run/key --format", "holds data")
 
-    say(
-        "the formatting is interrupted before its last write, and begins again with another key"
-    )
+    say("the formatting is interrupted before its last write, and begins again with another key")
     rig.sh("qbd attach vault --key-file /run/wrong --format && qbd detach vault")
     require_refused(rig, vault.write(0, UNFINISHED), "/run/wrong", "has no LUKS header")
     require(rig.sh(f"{ATTACH} vault --format").stdout.strip() == VAULT, "the path")
@@ -92,16 +83,11 @@ def growth(rig, vault):
     rig.expect(f"test $(blockdev --getsize64 {VAULT}) = {128 * MIB - HEADER}")
     rig.sh(f"resize2fs {VAULT} && cp /run/secret /mnt/later && sync")
     report = rig.sh("qbd doctor --timeout 100s /mnt", check=False).stdout
-    require(
-        "/mnt is encrypted" in report and "/var/lib/qbd is not on LUKS" in report,
-        report,
-    )
+    require("/mnt is encrypted" in report and "/var/lib/qbd is not on LUKS" in report, report)
     rig.sh("umount /mnt")
     rig.storage.qbd("snapshot", "create", "vault@s")
     rig.sh(f"mount -o ro $({ATTACH} vault@s) /mnt && cmp /run/secret /mnt/later")
-    rig.sh(
-        f"test $(blockdev --getro {VAULT}@s) = 1 && qbd detach --force vault@s && umount /mnt"
-    )
+    rig.sh(f"test $(blockdev --getro {VAULT}@s) = 1 && qbd detach --force vault@s && umount /mnt")
     rig.expect("test ! -e /sys/block/nbd1/pid")
 
 
@@ -132,12 +118,8 @@ class Claim(Volume):
 
     def grow(self, mib):
         size = {"required_bytes": mib * MIB}
-        reply = self.rig.controller.ControllerExpandVolume(
-            volume_id=self.id, capacity_range=size
-        )
-        require(
-            reply.capacity_bytes == self.expand(mib).capacity_bytes == mib * MIB, reply
-        )
+        reply = self.rig.controller.ControllerExpandVolume(volume_id=self.id, capacity_range=size)
+        require(reply.capacity_bytes == self.expand(mib).capacity_bytes == mib * MIB, reply)
 
 
 def require_no_claim(rig, words, *args, **kw):
@@ -155,10 +137,7 @@ def file_system_claim(rig):
     failing = HANGING_MKFS.replace("sleep 100000", "exit 1")
     rig.sh(f"cat >/opt/mkfs.ext4 <<'END'\n{failing}END\nchmod +x /opt/mkfs.ext4")
     require("mkfs.ext4 exited" in v.stage("INTERNAL"), "the reason")
-    require(
-        "does not open" in v.stage("FAILED_PRECONDITION", secrets={"key": WRONG}),
-        "the reason",
-    )
+    require("does not open" in v.stage("FAILED_PRECONDITION", secrets={"key": WRONG}), "the reason")
     message = v.stage("FAILED_PRECONDITION", secrets={}, volume_context={})
     require("is encrypted" in message, message)
     require_clean(rig)
@@ -171,9 +150,7 @@ def file_system_claim(rig):
     v.grow(96)
     require(v.total_mib() > 80, v.stats())
 
-    source = {
-        "volume_content_source": {"snapshot": {"snapshot_id": snapshot.snapshot_id}}
-    }
+    source = {"volume_content_source": {"snapshot": {"snapshot_id": snapshot.snapshot_id}}}
     require_no_claim(rig, "is encrypted", mount(), encrypted="false", **source)
     restored = Claim(rig, "restored", mount(), **source).up()
     rig.sh(f"cmp /run/secret {restored.target}/secret")
@@ -235,11 +212,7 @@ def contents(path):
 def search(top, *texts):
     """Returns the files that contain one of the texts."""
     files = [p for p in [Path(top), *Path(top).rglob("*")] if p.is_file()]
-    return [
-        p
-        for p in files
-        if any(text in piece for piece in contents(p) for text in texts)
-    ]
+    return [p for p in files if any(text in piece for piece in contents(p) for text in texts)]
 
 
 def require_no_trace(t, rig, volume_key):
@@ -257,9 +230,7 @@ def require_no_trace(t, rig, volume_key):
         (t.path("bundle.tar.gz"), "vault"),
         (rig.vm.disk, "volume vault is attached as"),
     ]:
-        require(
-            search(place, text.encode()), f"the search does not find {text} in {place}"
-        )
+        require(search(place, text.encode()), f"the search does not find {text} in {place}")
     texts = (text.encode() for text in (SECRET, KEY, WRONG, volume_key))
     found = search(t.dir, bytes.fromhex(volume_key), *texts)
     require(not found, f"these files contain the text or a key: {found}")
@@ -277,19 +248,13 @@ def scenario(t):
         say(step.__name__)
         step(rig, vault)
     volume_key = rig.sh("dmsetup table --showkeys qbd-vault").stdout.split()[4][:64]
-    rig.sh(
-        "qbd support-bundle /run/bundle.tar.gz && zcat /run/bundle.tar.gz >/var/bundle.tar"
-    )
+    rig.sh("qbd support-bundle /run/bundle.tar.gz && zcat /run/bundle.tar.gz >/var/bundle.tar")
     rig.sh("dmsetup remove qbd-vault && qbd attach --list | grep locked")
     rig.sh(f"qbd detach $({ATTACH} vault)")
     rig.vm.finish("attach")
     # This also resets the device that the snapshot has made read-only.
-    rig.sh(
-        "dd if=/run/plain of=$(qbd attach plain /dev/nbd1) conv=fsync && qbd detach plain"
-    )
-    rig.sh(
-        f"kill -9 $({SERVICE}); :"
-    )  # The driver must use the service of its container.
+    rig.sh("dd if=/run/plain of=$(qbd attach plain /dev/nbd1) conv=fsync && qbd detach plain")
+    rig.sh(f"kill -9 $({SERVICE}); :")  # The driver must use the service of its container.
     rig.install_driver()
     for step in file_system_claim, block_claim:
         say(step.__name__.replace("_", " "))

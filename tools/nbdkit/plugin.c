@@ -54,7 +54,10 @@ static int take_handover(const struct open_handover *handover, size_t bytes, str
                 READER_CACHE_BYTES);
 
     const char *directory = getenv("TMPDIR");
-    return scratch_init(&scratch, &reader, directory ? directory : "/var/tmp", why) < 0 ? -1 : 0;
+    return scratch_init(&scratch, &reader, directory && *directory ? directory : "/var/tmp", why) <
+                   0
+               ? -1
+               : 0;
 }
 
 static int plugin_get_ready(void)

@@ -26,18 +26,14 @@ class Target:
         self.path = t.path(name)
         shutil.copytree(t.path("target"), self.path)
         (file,) = os.listdir(f"{self.path}/backups")
-        self.manifest = json.loads(
-            run(["zstd", "-dc", f"{self.path}/backups/{file}"]).stdout
-        )
+        self.manifest = json.loads(run(["zstd", "-dc", f"{self.path}/backups/{file}"]).stdout)
         self.lineage, _, self.snapshot, _ = file.split(".")
         for folder in "backups", "copies":
             os.remove(f"{self.path}/{folder}/{file}")
 
     def put(self, text, sequences):
         data = text.encode()
-        packed = subprocess.check_output(
-            ["zstd", "-1", f"--stream-size={len(data)}"], input=data
-        )
+        packed = subprocess.check_output(["zstd", "-1", f"--stream-size={len(data)}"], input=data)
         digest = hashlib.sha256(data).hexdigest()
         for sequence in sequences:
             name = f"{self.lineage}.{sequence:016x}.{self.snapshot}.{digest}"
@@ -50,15 +46,10 @@ class Target:
             "import resource, subprocess, sys; subprocess.run(sys.argv[1:]);"
             "u = resource.getrusage(resource.RUSAGE_CHILDREN); print(u.ru_maxrss >> 10, u.ru_utime)"
         )
-        done = run(
-            ["/usr/bin/python3", "-c", measure, QBD, "backup", "list", self.path]
-        )
+        done = run(["/usr/bin/python3", "-c", measure, QBD, "backup", "list", self.path])
         mib, cpu_s = map(float, done.stdout.split()[-2:])
         say(f"{mib:.0f} MiB, {cpu_s:.1f} s")
-        require(
-            mib < MEMORY_MAX_MIB and cpu_s < CPU_MAX_S,
-            f"it took {mib} MiB and {cpu_s} s",
-        )
+        require(mib < MEMORY_MAX_MIB and cpu_s < CPU_MAX_S, f"it took {mib} MiB and {cpu_s} s")
         return done.stdout + done.stderr
 
 
@@ -68,9 +59,7 @@ def reads_a_full_manifest_of_100_tib(t):
     regions = [[index, first_map] for index in range(HUGE // REGION)]
     for sequence in range(1, 5):
         changes = {"size_bytes": HUGE, "regions": regions, "sequence": sequence}
-        target.put(
-            json.dumps(target.manifest | changes, separators=(",", ":")), [sequence]
-        )
+        target.put(json.dumps(target.manifest | changes, separators=(",", ":")), [sequence])
 
     listed = target.list()
     require(listed.count("100 TiB") == 4 and "damaged" not in listed, listed)
@@ -83,9 +72,7 @@ def reads_a_full_manifest_of_100_tib(t):
 
 def refuses_oversized_manifests(t):
     arrays = "[" + "[]," * (40 * MIB) + "[]]"
-    for i, text in enumerate(
-        [arrays, f'{{"unknown":{arrays}}}', f'{{"regions":[{arrays}]}}']
-    ):
+    for i, text in enumerate([arrays, f'{{"unknown":{arrays}}}', f'{{"regions":[{arrays}]}}']):
         target = Target(t, f"hostile{i}")
         target.put(text, range(1, 9))
         listed = target.list()

@@ -2,9 +2,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """A backup begins a new target only where its owner means, through the command, a schedule, a
 template and the API. The test runs in its own mount namespace, with its own /etc."""
+import glob
 import json
 import os
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -58,7 +60,7 @@ def names(t, c):
     home = t.path("home")
     os.mkdir(home)
     remote = "nas:backups", "root@nas:/backups", "b2:bucket", r"\\nas\backups"
-    spaced = f"{home}/backups ", f"{home}/backups /", " backups"
+    spaced = f"{home}/backups ", f"{home}/backups /", " backups", f"{home}/backups\xa0"
     for target in *remote, *spaced:
         words = "address of a server" if target in remote else "ends with a space"
         refused(create(c, target, cwd=home), words)
@@ -114,12 +116,27 @@ def a_share_that_had_backups(t, c):
 
     say("the volume's last backup is elsewhere")
     require_success(create(c, t.path("elsewhere")))
-    refused(create(c, share), "has made some there")
+    for volume, target in ("db", share), ("db", share + "/"), ("other", share):
+        refused(create(c, target, volume=volume), "has made some there")
     require(os.listdir(share) == [], os.listdir(share))
 
     require_success(create(c, share, "--force"))
     shutil.rmtree(share)
     require(not job_error(c, target=share, force=True), "force has no effect in a job")
+
+
+def a_share_that_vanishes(t, c):
+    share = t.path("flaky")
+    os.mkdir(share)
+    run(["mount", "-t", "tmpfs", "share", share])
+    argv = [QBD, "backup", "create", "db", share, "--rate", "200K", "--dir", c.dir]
+    command = t.popen(argv, stderr=subprocess.PIPE, text=True)
+    wait_until("it has its lock", lambda: glob.glob(f"{share}/locks/*"), 60, 0.01)
+    run(["umount", "--lazy", share])
+
+    said = command.communicate()[1]
+    require(command.returncode and "has disappeared" in said, said)
+    require(os.listdir(share) == [], os.listdir(share))
 
 
 def a_pod(t, c):
@@ -190,6 +207,23 @@ def the_managers_settings(c, key):
     require_success(backup("restore", target, "other", "copy", "--replicas", "1"))
 
 
+def an_emptied_bucket(c, s3):
+    """The schedule of db has a key for this target."""
+    target = "s3://b/secret"
+    s3.objects.clear()
+    refused(create(c, target), "has made some there")
+    c.tool("schedule", "set", "other", *DAILY, "--backup", target)
+
+    def error():
+        return next(s["error"] for s in c.json("schedule", "list") if s["volume"] == "other")
+
+    require("has made some there" in wait_until("the run fails", error, 60, 0.05), error())
+    require(not s3.objects, list(s3.objects))
+
+    require_success(create(c, target, "--force"))
+    refused(create(c, target, "--no-encryption"), "is encrypted")
+
+
 def own_etc(t):
     """The new /etc has only what the programs need."""
     os.makedirs(t.path("etc/qbd"))
@@ -208,11 +242,12 @@ def scenario(t):
     for name in "db", "other":
         t.write_random(c.create(name, "4M", "--replicas", 1), "image", 1)
 
-    for step in names, a_share_of_fstab, a_share_that_had_backups, a_pod:
+    for step in names, a_share_of_fstab, a_share_that_had_backups, a_share_that_vanishes, a_pod:
         say(step.__name__)
         step(t, c)
     encryption_is_a_choice(c, s3, key)
     the_managers_settings(c, key)
+    an_emptied_bucket(c, s3)
 
 
 if sys.argv[1:] != ["--in-namespace"]:

@@ -72,6 +72,7 @@ def good_servers(t, a):
         ("file", "disk.raw"),
         ("--no-sr", "file", "disk.raw"),  # It has no map.
         (*strict, "blocksize-minimum=4096", "blocksize-preferred=4096", "blocksize-maximum=64K"),
+        (*strict, "blocksize-minimum=64K", "blocksize-preferred=64K"),
     ):
         serve(t, *arguments)
         shell(a, f"{IMPORT} '{URI}' good; qbd volume export good - | cmp - disk.raw")

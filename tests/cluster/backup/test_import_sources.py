@@ -51,9 +51,7 @@ FORMATS = [
 
 
 def accepts(a, source, raw, options=""):
-    shell(
-        a, f"{IMPORT} {source} good {options}; qbd volume export good - | cmp - {raw}"
-    )
+    shell(a, f"{IMPORT} {source} good {options}; qbd volume export good - | cmp - {raw}")
     shell(a, "qbd volume delete good --now --yes")
 
 
@@ -63,9 +61,7 @@ def cut_contents(a):
         shell(a, f"rm -f disk; truncate -s {mib}M disk; {command}")
         accepts(a, "disk", "disk")
         shell(a, "truncate -s -1M disk")
-        refuses(
-            a, f"{IMPORT} disk bad --format raw --sector-size 512", "incomplete", name
-        )
+        refuses(a, f"{IMPORT} disk bad --format raw --sector-size 512", "incomplete", name)
         refuses(a, f"cat disk | {IMPORT} - bad", "incomplete", name)
     accepts(a, "disk", "disk", "--allow-short")
 
@@ -85,16 +81,8 @@ def cut_images(t, a):
         os.remove(t.path(f"i.{suffix}"))
 
     for image, part, command in (
-        (
-            "a.vmdk",
-            "a-flat.vmdk",
-            "convert -O vmdk -o subformat=monolithicFlat text.raw",
-        ),
-        (
-            "b.vmdk",
-            "b-s001.vmdk",
-            "convert -O vmdk -o subformat=twoGbMaxExtentSparse text.raw",
-        ),
+        ("a.vmdk", "a-flat.vmdk", "convert -O vmdk -o subformat=monolithicFlat text.raw"),
+        ("b.vmdk", "b-s001.vmdk", "convert -O vmdk -o subformat=twoGbMaxExtentSparse text.raw"),
         ("c.qcow2", "c.data", "convert -O qcow2 -o data_file=c.data text.raw"),
     ):
         shell(a, f"qemu-img {command} {image}")
@@ -102,14 +90,9 @@ def cut_images(t, a):
         accepts(a, "top.qcow2", "text.raw", "--follow-backing")
         shell(a, f"truncate -s -3000 {part}")
         for source in image, "top.qcow2":
-            refuses(
-                a, f"{IMPORT} {source} bad --follow-backing", f"{part} is incomplete"
-            )
+            refuses(a, f"{IMPORT} {source} bad --follow-backing", f"{part} is incomplete")
 
-    shell(
-        a,
-        "head -c 32M disk.raw >base; qemu-img create -f qcow2 -b base -F raw top.qcow2 64M",
-    )
+    shell(a, "head -c 32M disk.raw >base; qemu-img create -f qcow2 -b base -F raw top.qcow2 64M")
     refuses(a, f"{IMPORT} top.qcow2 bad --follow-backing", "base is incomplete")
     os.remove(t.path("base"))
     refuses(a, f"{IMPORT} top.qcow2 bad --follow-backing", "backing file", "missing")
@@ -142,6 +125,10 @@ def other_types(a):
         refuses(a, f"{IMPORT} - bad <packed", "is no disk")
     accepts(a, "packed", "packed", "--format raw")
 
+    shell(a, r"printf 'VMA\0\0\0\0\1' >dump; truncate -s 1M dump unknown.xva")
+    refuses(a, f"cat dump | {IMPORT} - bad", "vma extract")
+    refuses(a, f"{IMPORT} unknown.xva bad", "named like an archive")
+
     shell(a, "echo '<!DOCTYPE html><title>Not found</title>' >page.img")
     refuses(a, f"{IMPORT} page.img bad", "HTML")
     shell(a, "head -c 2000000 text.raw >odd.raw; cp disk.raw guest-flat.vmdk")
@@ -158,8 +145,7 @@ def expensive_image(a):
     shell(a, f"qemu-img create -f vmdk thin.vmdk 1500G; {IMPORT} thin.vmdk thin")
     shell(a, "qbd volume delete thin --now --yes")
     shell(
-        a,
-        "qemu-img create -f qcow2 -o cluster_size=512 big.qcow2 1M; truncate -s 128G big.qcow2",
+        a, "qemu-img create -f qcow2 -o cluster_size=512 big.qcow2 1M; truncate -s 128G big.qcow2"
     )
     for limit in "", "ulimit -v 524288;":
         began = time.monotonic()
@@ -168,8 +154,8 @@ def expensive_image(a):
 
 
 @contextlib.contextmanager
-def loop_device(path):
-    device = run(["losetup", "--find", "--show", path]).stdout.strip()
+def loop_device(path, *options):
+    device = run(["losetup", "--find", "--show", *options, path]).stdout.strip()
     try:
         yield device
     finally:
@@ -178,18 +164,14 @@ def loop_device(path):
 
 def write_during_import(t, a, source):
     """The writer takes no lock. The limit makes the import last for some seconds."""
-    argv = a.argv(
-        "volume", "import", source, "bad", "--replicas", 1, "--bandwidth-limit", "1M"
-    )
+    argv = a.argv("volume", "import", source, "bad", "--replicas", 1, "--bandwidth-limit", "1M")
     command = t.popen(argv, stderr=subprocess.PIPE, text=True)
     wait_until("the draft exists", lambda: a.json("volume", "list"))
     with open(source, "r+b", buffering=0) as f:
         while command.poll() is None:
             os.pwrite(f.fileno(), b"new", 40 * MIB)
             time.sleep(0.1)
-    require(
-        "written during the import" in command.stderr.read(), "the write went unnoticed"
-    )
+    require("written during the import" in command.stderr.read(), "the write went unnoticed")
 
 
 def sources_in_use(t, a):
@@ -197,6 +179,11 @@ def sources_in_use(t, a):
     device = run(["findmnt", "-no", "SOURCE", mounted]).stdout.strip()
     for source in device, f"- <{device}", "mounted.img":
         refuses(a, f"{IMPORT} {source} bad", "is in use")
+
+    shell(a, "qemu-img create -f qcow2 -b mounted.img -F raw overlay.qcow2")
+    refuses(a, f"{IMPORT} overlay.qcow2 bad --follow-backing", "mounted.img is in use")
+    with loop_device(t.path("mounted.img"), "--read-only") as second:
+        refuses(a, f"{IMPORT} {second} bad", f"in use by {device}")
 
     shell(a, "cp disk.raw busy.raw")
     guest = t.popen(["qemu-io", "-f", "raw", "-c", "sleep 600000", t.path("busy.raw")])
@@ -220,6 +207,22 @@ def sources_in_use(t, a):
         refuses(a, f"{IMPORT} {device} bad", "incomplete", "LVM2")
 
 
+def mbr_with_large_sectors(t, a):
+    def sector_size_after(partitioned):
+        shell(a, "rm -f mbr; truncate -s 64M mbr")
+        with loop_device(t.path("mbr"), "--sector-size=4096") as device:
+            shell(a, f"echo , | sfdisk -q --no-reread --no-tell-kernel {partitioned or device}")
+            shell(a, f"{IMPORT} {device} mbr")
+        size = a.json("volume", "show", "mbr")["sector_size_bytes"]
+        shell(a, "qbd volume delete mbr --now --yes")
+        return size
+
+    require(sector_size_after("mbr") == 512, "the disk of a guest has got large sectors")
+    require(sector_size_after(None) == 4096, "the device has lost its large sectors")
+    shell(a, "truncate -s 32M mbr")
+    refuses(a, f"{IMPORT} mbr bad --sector-size 4096", "incomplete", "sectors of 4096")
+
+
 def exported_formats(a):
     shell(a, f"{IMPORT} disk.raw vm")
     for name, kind in (
@@ -230,21 +233,33 @@ def exported_formats(a):
         ("out.hds", "parallels"),
         ("out.2027-01-01", "raw"),
     ):
-        shell(
-            a,
-            f"qbd volume export vm {name}; qemu-img compare -F {kind} disk.raw {name}",
-        )
+        shell(a, f"qbd volume export vm {name}; qemu-img compare -F {kind} disk.raw {name}")
         shell(a, f"mv {name} nameless")
         accepts(a, "nameless", "disk.raw")
 
-    for name in (
-        "out.raw.gz",
-        "out.ova",
-        "out.raw --format qcow2",
-        "out.qcow2 --format raw",
-    ):
+    for name in "out.raw.gz", "out.ova", "out.raw --format qcow2", "out.qcow2 --format raw":
         refuses(a, f"qbd volume export vm {name}", "promises")
     refuses(a, "qbd volume export vm nas:out.raw", "address of a server")
+
+
+def export_to_a_device(t, a):
+    shell(a, "truncate -s 8M small; truncate -r disk.raw large")
+    with loop_device(t.path("small")) as device:
+        refuses(a, f"qbd volume export vm - >{device}", "too small")
+    with loop_device(t.path("large")) as device:
+        holder = os.open(device, os.O_RDONLY | os.O_EXCL)
+        refuses(a, f"qbd volume export vm - >{device}", "is in use")
+        os.close(holder)
+        shell(a, f"cmp -n 8M small /dev/zero; cmp -n 8M {device} /dev/zero")
+        shell(a, f"qbd volume export vm - >{device}; cmp {device} disk.raw")
+
+
+def a_fifo_waits_for_its_other_end(a):
+    shell(a, "mkfifo fifo")
+    for command in f"{IMPORT} fifo bad", "qbd volume export vm fifo":
+        refuses(a, f"timeout -k 60 1 {command}", "interrupted")
+    shell(a, f"(sleep 1; cat disk.raw >fifo) & {IMPORT} fifo late")
+    shell(a, "(sleep 1; cat fifo >out) & qbd volume export late fifo; wait; cmp out disk.raw")
 
 
 def scenario(t):
@@ -252,6 +267,7 @@ def scenario(t):
     a.init(clients="")
     make_image(t)
     sources_in_use(t, a)
+    mbr_with_large_sectors(t, a)
     cut_contents(a)
     cut_images(t, a)
     other_makers_of_vpc(t, a)
@@ -259,6 +275,8 @@ def scenario(t):
     expensive_image(a)
     require(not a.json("volume", "list"), "a volume is left")
     exported_formats(a)
+    export_to_a_device(t, a)
+    a_fifo_waits_for_its_other_end(a)
 
 
 main(scenario)

@@ -246,6 +246,7 @@ static void measure_disk(const uint8_t *head, blkid_probe p, struct contents *c)
         TEXT_SET(c->name, "partition table");
         c->min_bytes = table_bytes ? table_bytes : gpt_bytes;
         c->states_end = true;
+        c->has_mbr = table_bytes && !has_protective_partition(head);
     }
 }
 
@@ -333,6 +334,12 @@ int contents_of_file(const uint8_t *head, size_t len, struct contents_type *ret,
 {
     char own[PATH_MAX], mime[100];
     struct why ignored;
+
+    /* libmagic does not know this archive, whose length is always a multiple of 512. */
+    if (len >= 8 && memcmp(head, "VMA\0\0\0\0\1", 8) == 0) {
+        *ret = (struct contents_type){"backup of Proxmox VE, for vma extract", true};
+        return 0;
+    }
 
     /* The portable build has its own libmagic, which reads only the database of its version. */
     bool has_own = program_find_file("../lib/qbd/magic.mgc", own, &ignored) == 0;

@@ -5,12 +5,15 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <libgen.h>
+#include <linux/fs.h>
 #include <poll.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/util/crc32c.h"
+#include "base/util/text.h"
 #include "tools/lib/common/sandbox.h"
 #include "tools/lib/image/image_format.h"
 #include "tools/lib/image/image_internal.h"
@@ -40,6 +43,18 @@ int image_await_stream(const struct image *im, short event, struct why *why)
     return -1;
 }
 
+/* A blocking open would wait for the other end, and no signal would end that. */
+static int open_fifo(struct image *im, bool writes, struct why *why)
+{
+    int flags = (writes ? O_WRONLY : O_RDONLY) | O_CLOEXEC;
+    while ((im->fd = open(im->name, flags | O_NONBLOCK)) < 0 && errno == ENXIO) {
+        if (task_check(why) < 0)
+            return -1;
+        poll(NULL, 0, POLL_MS);
+    }
+    return im->fd < 0 || fcntl(im->fd, F_SETFL, flags) < 0 ? image_fail(im, "open", errno, why) : 0;
+}
+
 int image_open_stream(struct image *im, bool writes, struct why *why)
 {
     struct stat st;
@@ -47,8 +62,8 @@ int image_open_stream(struct image *im, bool writes, struct why *why)
         im->fd = writes ? STDOUT_FILENO : STDIN_FILENO;
     else if (stat(im->name, &st) < 0 || !S_ISFIFO(st.st_mode))
         return 0;
-    else if ((im->fd = open(im->name, (writes ? O_WRONLY : O_RDONLY) | O_CLOEXEC)) < 0)
-        return image_fail(im, "open", errno, why);
+    else if (open_fifo(im, writes, why) < 0)
+        return -1;
 
     if (isatty(im->fd))
         return why_set(why, "a terminal cannot carry an image; use a pipe or a file");
@@ -309,7 +324,36 @@ static int check_type(struct image *im, const uint8_t *head, struct why *why)
                        "%s is no disk, but has the type \"%s\"; unpack it or convert it with "
                        "qemu-img convert, and import the disk image, or " AS_RAW,
                        image_title(im), im->type.text);
+
+    if (im->server > 0 && image_format_is_foreign(im->name))
+        return why_set(why,
+                       "%s is named like an archive or another format, and does not begin like a "
+                       "disk; unpack it or convert it, or " AS_RAW,
+                       im->name);
     return 0;
+}
+
+/* An MBR counts sectors, and does not say how large they are. A device with large sectors may also
+ * hold the disk of a guest with small ones, whose partitions would not fit it. */
+static void choose_sector_of_mbr(struct image *im)
+{
+    struct contents *c = &im->contents;
+    uint64_t large_bytes =
+        min_u64(c->min_bytes, UINT64_MAX / BLOCK_SIZE) * (BLOCK_SIZE / SMALL_SECTOR_BYTES);
+    uint64_t device_bytes = 0;
+    int device_sector_bytes = 0;
+
+    bool fits_large_device = strcmp(im->format, "raw") == 0 && im->use.fd > 0 &&
+                             ioctl(im->use.fd, BLKSSZGET, &device_sector_bytes) == 0 &&
+                             device_sector_bytes == BLOCK_SIZE &&
+                             ioctl(im->use.fd, BLKGETSIZE64, &device_bytes) == 0 &&
+                             large_bytes <= device_bytes;
+    if (im->sector_bytes ? im->sector_bytes != BLOCK_SIZE : !fits_large_device)
+        return;
+
+    c->sector_bytes = BLOCK_SIZE;
+    c->min_bytes = large_bytes;
+    TEXT_SET(c->name, "partition table with sectors of 4096 bytes");
 }
 
 /* The size of a stream is UINT64_MAX until its end has been read. */
@@ -344,6 +388,9 @@ int image_check_start(struct image *im, const uint8_t *head, struct why *why)
 {
     if (contents_of_disk(head, &im->contents, why) < 0)
         return -1;
+    if (im->contents.has_mbr)
+        choose_sector_of_mbr(im);
+
     if (im->tests_type && im->size_bytes > 0 && check_type(im, head, why) < 0)
         return -1;
     return check_length(im, why);

@@ -12,13 +12,14 @@
 #include "tools/lib/image/nbd_source.h"
 #include "tools/lib/image/source_use.h"
 
-/* The caller sets the first five fields, and zeroes the rest. */
+/* The caller sets the first six fields, and zeroes the rest. */
 struct image {
     const char *name;        /* A path, "-" for standard input or output, or an NBD URI to read. */
     const char *format;      /* One of IMAGE_FORMATS, or NULL to detect it. */
     uint64_t expected_bytes; /* An import fails with any other size. 0 accepts all. */
     bool follows;            /* The image may refer to other files. */
     bool allows_short;       /* It may be shorter than its contents say. */
+    uint64_t sector_bytes;   /* The sector size that the user has given, or 0. */
 
     uint64_t size_bytes; /* For a stream that is read, it is UINT64_MAX until its end. */
     uint64_t position;

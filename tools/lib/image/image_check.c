@@ -243,6 +243,21 @@ static int check_layer(const struct image *im, json_t *layer, bool is_top, struc
     return 0;
 }
 
+/* The other files of an image must be as still as its first one. */
+static int watch_files(struct image *im, json_t *layer, struct why *why)
+{
+    json_t *extent;
+    size_t i;
+    json_array_foreach(json_object_get(details_of(layer), "extents"), i, extent)
+        if (source_use_add(&im->use, json_text(extent, "filename"), why) < 0)
+            return -1;
+
+    const char *data_file = json_text_or(details_of(layer), "data-file", NULL);
+    if (data_file && source_use_add(&im->use, data_file, why) < 0)
+        return -1;
+    return source_use_add(&im->use, json_text(layer, "filename"), why);
+}
+
 /* ---- the map ---- */
 
 /* Returns the file in which a layer keeps the byte at `position` of the disk. qemu looks for a data
@@ -334,6 +349,8 @@ int image_check_file(struct image *im, const char *path, const uint8_t *start, s
 
     json_array_foreach(x.layers, i, layer)
         im->stored_bytes += further_space(im, layer);
+    json_array_foreach(x.layers, i, layer)
+        err = err || !im->follows ? err : watch_files(im, layer, why);
     json_array_foreach(x.layers, i, layer)
         err = err ? err : check_layer(im, layer, i == 0, why);
     if (!err && !im->allows_short && strcmp(im->format, "raw") != 0)

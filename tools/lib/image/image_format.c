@@ -65,13 +65,17 @@ const char *image_format_of_data(const uint8_t *sector)
     return "raw";
 }
 
+bool image_format_is_foreign(const char *path)
+{
+    char word[16];
+    snprintf(word, sizeof word, ".%.12s.", suffix_of(path));
+    return strcasestr(foreign_suffixes, word);
+}
+
 const char *image_format_of_export(const char *path, const char *requested, struct why *why)
 {
     const char *promised = image_format_of_name(path);
-    char word[16];
-
-    snprintf(word, sizeof word, ".%.12s.", suffix_of(path));
-    if (strcasestr(foreign_suffixes, word)) {
+    if (image_format_is_foreign(path)) {
         why_set(why,
                 "the name %s promises a format that qbd does not write; choose a suffix such as "
                 ".raw, .qcow2, .vmdk or .vhdx, or give - as the file and pipe the raw data into a "

@@ -16,4 +16,7 @@ const char *image_format_of_data(const uint8_t *sector);
  * NULL. */
 const char *image_format_of_export(const char *path, const char *requested, struct why *why);
 
+/* Returns true if the name has the suffix of an archive, or of a format that qbd does not know. */
+bool image_format_is_foreign(const char *path);
+
 #endif

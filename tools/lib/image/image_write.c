@@ -33,7 +33,7 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
     int is_stream = image_open_stream(im, true, why);
     im->size_bytes = size_bytes;
     if (is_stream)
-        return is_stream < 0 ? -1 : 0;
+        return is_stream < 0 ? -1 : source_use_claim_output(&im->use, im->fd, size_bytes, why);
 
     if (target_looks_remote(im->name))
         return why_set(why,

@@ -65,6 +65,9 @@ static int finish_handshake(struct nbd_source *s, struct why *why)
     int64_t max_bytes = nbd_get_block_size(s->nbd, LIBNBD_SIZE_MAXIMUM);
     s->request_bytes = max_bytes > 0 ? min_u64(max_bytes, REQUEST_BYTES) : REQUEST_BYTES;
     s->size_bytes = (uint64_t)size_bytes;
+
+    int64_t min_bytes = nbd_get_block_size(s->nbd, LIBNBD_SIZE_MINIMUM);
+    s->align_bytes = min_bytes > 0 ? (uint32_t)min_bytes : 1;
     return 0;
 }
 
@@ -124,6 +127,18 @@ static int await_replies(struct nbd_source *s, int64_t cookie, int depth, struct
     return !err && s->error ? why_set(why, "%s", strerror(s->error)) : err;
 }
 
+/* A server's map may be finer than the requests that it accepts, so a range grows to whole blocks.
+ */
+static void add_data(struct nbd_source *s, uint64_t start, uint64_t end)
+{
+    uint64_t mask = s->align_bytes - 1;
+    struct nbd_source_range r = {start & ~mask, min_u64((end + mask) & ~mask, s->size_bytes)};
+    if (s->n_data > 0 && s->data[s->n_data - 1].end >= r.start)
+        s->data[s->n_data - 1].end = r.end;
+    else
+        s->data[s->n_data++] = r;
+}
+
 /* libnbd passes pairs of a length and flags. A hole without the flag ZERO may hold anything. */
 /* NOLINTNEXTLINE(readability-non-const-parameter): libnbd defines the type. */
 static int on_map(void *user, const char *context, uint64_t offset, uint32_t *entries, size_t n,
@@ -133,11 +148,11 @@ static int on_map(void *user, const char *context, uint64_t offset, uint32_t *en
     if (strcmp(context, LIBNBD_CONTEXT_BASE_ALLOCATION) != 0 || offset != s->known.end)
         return 0;
 
-    for (size_t i = 0; i + 1 < n && s->n_data < NBD_SOURCE_RANGES_MAX; i += 2) {
+    for (size_t i = 0; i + 1 < n && s->n_data < NBD_SOURCE_RANGES_MAX - 1; i += 2) {
         uint64_t start = s->known.end;
         s->known.end = min_u64(start + entries[i], s->size_bytes);
         if (!(entries[i + 1] & LIBNBD_STATE_ZERO) && s->known.end > start)
-            s->data[s->n_data++] = (struct nbd_source_range){start, s->known.end};
+            add_data(s, start, s->known.end);
     }
     return 0;
 }
@@ -158,7 +173,15 @@ static int fetch_map(struct nbd_source *s, uint64_t offset, struct why *why)
 
     if (await_replies(s, nbd_aio_block_status(s->nbd, len, offset, map, reply, 0), 0, why) < 0)
         return -1;
-    return s->known.end > offset ? 0 : why_set(why, "the server has sent an empty map");
+    if (s->known.end == offset)
+        return why_set(why, "the server has sent an empty map");
+
+    /* The next map must begin at a whole block. */
+    if (s->known.end % s->align_bytes != 0 && s->known.end < s->size_bytes) {
+        add_data(s, s->known.end, s->known.end);
+        s->known.end = s->data[s->n_data - 1].end;
+    }
+    return 0;
 }
 
 void nbd_source_forget_map(struct nbd_source *s)

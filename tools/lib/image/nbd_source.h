@@ -24,7 +24,7 @@ struct nbd_source {
     /* Private: */
     bool is_remote;
     int error; /* The errno of the first request that has failed. */
-    uint32_t request_bytes;
+    uint32_t request_bytes, align_bytes;
     /* The ranges with data in the part of the export whose map is known. */
     struct nbd_source_range known, data[NBD_SOURCE_RANGES_MAX];
     uint32_t n_data;

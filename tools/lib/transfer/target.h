@@ -12,6 +12,7 @@
 
 #include "tools/lib/common/command.h"
 
+#define REPO_CONFIG_KEY "qbd-backup.json" /* The first file that a new target gets. */
 #define TARGET_KEY_BYTES 192u
 #define TARGET_FILE_MAX_BYTES ((size_t)256 << 20)
 /* A directory holds an unfinished file in the folder "objects". Its name consists of the first 16
@@ -73,6 +74,12 @@ static inline bool target_is_s3(const char *name)
 static inline bool target_looks_remote(const char *path)
 {
     return path[strcspn(path, ":/")] == ':' || path[0] == '\\';
+}
+
+static inline int target_refuse_absent(const struct target *t, struct why *why)
+{
+    why_set(why, "%s has disappeared during this command; check its mount or its server", t->name);
+    return -EIO;
 }
 
 /* These two functions set the reason for an input beyond its limit, and return the errno. */

@@ -197,10 +197,20 @@ static int put_file(int objects, int folder, const char *name, const struct blob
     return err;
 }
 
+/* A share that is unmounted leaves a directory of the same name, which must not get its files. */
+static int check_still_there(const struct target *t, struct why *why)
+{
+    FILE_FD top = open_folder(t, REPO_CONFIG_KEY);
+    if (top < 0 || faccessat(top, "objects", F_OK, AT_SYMLINK_NOFOLLOW) == 0 || errno != ENOENT ||
+        faccessat(top, REPO_CONFIG_KEY, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
+        return 0;
+    return target_refuse_absent(t, why);
+}
+
 static int dir_put(struct target *t, const char *key, const struct blob *data, enum put_mode mode,
                    struct why *why)
 {
-    int err = name_of(key) == key ? make_top(t, why) : 0;
+    int err = name_of(key) == key ? make_top(t, why) : check_still_there(t, why);
     if (err)
         return err;
 

@@ -253,8 +253,12 @@ static bool take_prefix(struct s3_server *s, const char *path)
 
 static int take_location(struct s3_server *s, const char *url, struct why *why)
 {
-    const char *region = variable_or("AWS_REGION", variable_or("AWS_DEFAULT_REGION", "us-east-1"));
-    const char *server = variable_or("AWS_ENDPOINT_URL_S3", variable_or("AWS_ENDPOINT_URL", NULL));
+    /* A file of variables may have the line ends of Windows. */
+    char *region = secret_trim(
+        strdupa(variable_or("AWS_REGION", variable_or("AWS_DEFAULT_REGION", "us-east-1"))));
+    const char *endpoint =
+        variable_or("AWS_ENDPOINT_URL_S3", variable_or("AWS_ENDPOINT_URL", NULL));
+    const char *server = endpoint ? secret_trim(strdupa(endpoint)) : NULL;
     const char *bucket = url + strlen("s3://"), *cn = strncmp(region, "cn-", 3) == 0 ? ".cn" : "";
     int n = (int)strspn(bucket, WORD);
 

@@ -19,9 +19,7 @@ from urllib.parse import quote
 
 TREE, PREFIX, ARCHITECTURE, NBDKIT_DEB = Path(sys.argv[1]), *sys.argv[2:]
 PRIVATE, DOCUMENTS = TREE / "lib/qbd", TREE / "share/doc/qbd"
-PACKAGE_FORMAT = (
-    "--showformat=${Package} ${Version} ${source:Package} ${source:Version}"
-)
+PACKAGE_FORMAT = "--showformat=${Package} ${Version} ${source:Package} ${source:Version}"
 # The C library opens the first when a thread is cancelled. It opens the second to find any user at
 # all, if /etc/nsswitch.conf says "compat", as on SUSE. The host's copy needs the host's C library.
 OPENED_LATER = ["libgcc_s.so.1", "libnss_compat.so.2"]
@@ -54,9 +52,7 @@ class Package:
 
 
 def output(*argv):
-    return subprocess.run(
-        argv, check=True, stdout=subprocess.PIPE, text=True
-    ).stdout.strip()
+    return subprocess.run(argv, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def describe(line, root=Path("/")):
@@ -71,13 +67,9 @@ def installed_package(name):
 
 def find_library(name):
     """Returns the path of a library, and the name of its package."""
-    triplet = output(
-        "dpkg-architecture", "-qDEB_HOST_MULTIARCH", f"-a{ARCHITECTURE}", "--force"
-    )
+    triplet = output("dpkg-architecture", "-qDEB_HOST_MULTIARCH", f"-a{ARCHITECTURE}", "--force")
     owners = output("dpkg-query", "--search", f"*/lib/{triplet}/{name}").splitlines()
-    package, path = next(line for line in owners if "diversion " not in line).split(
-        ": "
-    )
+    package, path = next(line for line in owners if "diversion " not in line).split(": ")
     return Path(path), package
 
 
@@ -87,9 +79,7 @@ def needed_libraries(path):
 
 def add_nbdkit(unpacked):
     output("dpkg-deb", "--extract", NBDKIT_DEB, unpacked)
-    package = describe(
-        output("dpkg-deb", "--show", PACKAGE_FORMAT, NBDKIT_DEB), unpacked
-    )
+    package = describe(output("dpkg-deb", "--show", PACKAGE_FORMAT, NBDKIT_DEB), unpacked)
 
     shutil.copy(unpacked / "usr/bin/nbdkit", PRIVATE)
     package.files.append("nbdkit")
@@ -114,9 +104,7 @@ def add_libraries(names):
 
         path, package = find_library(name)
         # A library with its own search path would ignore that of the program.
-        assert not output(
-            "patchelf", "--print-rpath", path
-        ), f"{path} has a search path"
+        assert not output("patchelf", "--print-rpath", path), f"{path} has a search path"
         shutil.copy(path, PRIVATE / name)
         names += needed_libraries(path)
 
@@ -154,9 +142,7 @@ def write_notice(packages):
     for p in sorted(packages, key=lambda p: p.name):
         shutil.copy(p.copyright, terms / p.name)
         licenses = f"[{license_names(p)}](third-party/{p.name})"
-        source = (
-            f"https://snapshot.debian.org/package/{p.source}/{quote(p.source_version)}/"
-        )
+        source = f"https://snapshot.debian.org/package/{p.source}/{quote(p.source_version)}/"
         cells = p.name, p.version, ", ".join(sorted(p.files)), licenses, f"<{source}>"
         rows.append(f"| {' | '.join(cells)} |\n")
     (DOCUMENTS / "THIRD-PARTY.md").write_text(INTRODUCTION + "".join(rows))
@@ -168,11 +154,7 @@ def main():
         programs = [*TREE.glob("bin/*"), PRIVATE / "nbdkit"]
         loader = Path(output("patchelf", "--print-interpreter", programs[0])).name
 
-        needed = [
-            name
-            for p in [*programs, *PRIVATE.glob("*.so")]
-            for name in needed_libraries(p)
-        ]
+        needed = [name for p in [*programs, *PRIVATE.glob("*.so")] for name in needed_libraries(p)]
         libraries = add_libraries([loader, *OPENED_LATER, *needed])
         for program in programs:
             use_private_libraries(program, loader)

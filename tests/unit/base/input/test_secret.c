@@ -79,6 +79,7 @@ TEST(only_a_text_has_flaws)
     assert_non_null(strstr(secret_flaw(BYTES("key\r\n")), "carriage return"));
     assert_non_null(strstr(secret_flaw(BYTES("key\n\n")), "empty line"));
     assert_non_null(strstr(secret_flaw(BYTES(UTF16)), "UTF-16"));
+    assert_non_null(strstr(secret_flaw(BYTES("k\0e\0y\0s\0")), "UTF-16"));
 }
 
 TEST(the_input_is_read_up_to_its_first_line_with_text)

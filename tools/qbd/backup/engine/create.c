@@ -45,6 +45,8 @@ struct creation {
     struct manifest *m;
     struct repo repo;
     struct repo_creator creator;
+    struct target_name target; /* See known_targets_name(). */
+    bool lacks_key; /* The target is new, and must be opened again with the key of a schedule. */
     struct lineage lineage;
     struct lock lock;
     union own_id own;
@@ -141,11 +143,17 @@ static union own_id own_id_of(const char *name, const struct uuid *id)
     return dash && hex_parse(dash + 1, &u, sizeof u) ? u : (union own_id){*id};
 }
 
-static bool is_for_this_target(const struct creation *c, union own_id u)
+static bool names_target(union own_id u, const char *target)
 {
     uint8_t hash[sizeof u.target];
-    put_hash(hash, sizeof hash, c->rq->target, strlen(c->rq->target));
+    put_hash(hash, sizeof hash, target, strlen(target));
     return is_temporary(u) && memcmp(u.target, hash, sizeof hash) == 0;
+}
+
+/* The ids of version 0.4 have the name as it was typed. */
+static bool is_for_this_target(const struct creation *c, union own_id u)
+{
+    return names_target(u, c->target.s) || names_target(u, c->rq->target);
 }
 
 static int lock_snapshot(const struct creation *c, const struct uuid *id)
@@ -157,7 +165,7 @@ static int lock_snapshot(const struct creation *c, const struct uuid *id)
 static int choose_id(struct creation *c, struct why *why)
 {
     command_random_uuid(&c->own.id);
-    put_hash(c->own.target, sizeof c->own.target, c->rq->target, strlen(c->rq->target));
+    put_hash(c->own.target, sizeof c->own.target, c->target.s, strlen(c->target.s));
     put_hash(c->own.host, sizeof c->own.host, c->cluster->host, strlen(c->cluster->host));
     c->own = with_check(c->own);
     c->own_lock_fd = lock_snapshot(c, &c->own.id);
@@ -574,21 +582,23 @@ static int store(struct creation *c, struct why *why)
 }
 
 /* The cluster records only the last target of a volume, but each target has left a bookmark. A
- * relative path may have meant another directory, and a manager of version 0.4 lists none. */
+ * client host may list only those of its own volumes, and a manager of version 0.4 lists none. */
 static bool has_bookmark_for_target(const struct creation *c)
 {
     struct why ignored;
-    if (c->rq->target[0] != '/')
-        return false;
+    json_auto_t *rows =
+        cluster_call(c->cluster, "GET", NULL, &ignored, "/v1/snapshots?bookmark=true");
+    if (!rows)
+        rows = cluster_call(c->cluster, "GET", NULL, &ignored,
+                            "/v1/volumes/%s/snapshots?bookmark=true", c->m->volume_id);
 
-    json_auto_t *rows = cluster_call(c->cluster, "GET", NULL, &ignored,
-                                     "/v1/volumes/%s/snapshots?bookmark=true", c->m->volume_id);
     json_t *row;
     size_t i;
     json_array_foreach(rows, i, row) {
         struct uuid id;
-        if (hex_parse(json_text(row, "id"), &id, sizeof id) &&
-            is_for_this_target(c, own_id_of(json_text(row, "name"), &id)))
+        bool is_bookmark = json_text_is(row, "state", "bookmark") &&
+                           hex_parse(json_text(row, "id"), &id, sizeof id);
+        if (is_bookmark && names_target(own_id_of(json_text(row, "name"), &id), c->target.s))
             return true;
     }
     return false;
@@ -596,8 +606,17 @@ static bool has_bookmark_for_target(const struct creation *c)
 
 static int check_new_target(const struct repo_creator *creator, struct why *why)
 {
-    const struct creation *c = container_of(creator, struct creation, creator);
-    return new_target_check(c->cluster, c->rq, has_bookmark_for_target(c), why);
+    struct creation *c = container_of(creator, struct creation, creator);
+    bool takes_known_key = !c->repo.keys.is_keyed && !c->rq->no_encryption && !c->rq->is_scheduled;
+
+    /* A target that begins anew must not lose the encryption that its schedule has. */
+    c->lacks_key = takes_known_key && known_targets_have_key(c->cluster, c->rq->target);
+    if (c->lacks_key)
+        return why_set(why, "a schedule encrypts %s; give its key with --key-file", c->rq->target);
+
+    struct new_target facts = {.was_used = has_bookmark_for_target(c),
+                               .has_key = c->repo.keys.is_keyed};
+    return new_target_check(c->cluster, c->rq, facts, why);
 }
 
 static int open_target(struct creation *c, struct why *why)
@@ -609,7 +628,7 @@ static int open_target(struct creation *c, struct why *why)
     if (err == -EKEYREJECTED && rq->no_encryption)
         return why_set(why, "%s is encrypted; leave out --no-encryption, or use another target",
                        rq->target);
-    if (err == -EKEYREJECTED && !rq->key_file && !rq->is_scheduled)
+    if (c->lacks_key || (err == -EKEYREJECTED && !rq->key_file && !rq->is_scheduled))
         err = known_targets_reopen(c->cluster, &c->repo, &c->creator, why);
     if (err)
         return -1;
@@ -663,8 +682,8 @@ static void report_backup(struct creation *c)
 
     /* Later commands run in other directories. */
     json_t *body = json_pack("{ss so sI sb}", "snapshot", c->m->snapshot, "target",
-                             json_lossy_string(known_targets_name(c->rq->target).s), "created_s",
-                             (json_int_t)c->created_s, "scheduled", c->rq->is_scheduled);
+                             json_lossy_string(c->target.s), "created_s", (json_int_t)c->created_s,
+                             "scheduled", c->rq->is_scheduled);
 
     struct why why;
     json_auto_t *reply =
@@ -707,6 +726,7 @@ int backup_create(struct cluster_handle *cluster, const struct backup_request *r
     for (unsigned i = 0; i < n; i++) {
         all[i] = (struct creation){.cluster = cluster,
                                    .rq = &rq[i],
+                                   .target = known_targets_name(rq[i].target),
                                    .result = &result[i],
                                    .m = &result[i].backup.manifest,
                                    .own_lock_fd = -1};

@@ -259,6 +259,9 @@ static int verify(struct damage_scan *s, struct backups *list, struct why *why)
     if (task_run(s->packs.n_slots, read_pack, s, why) < 0)
         return -1;
 
+    if (s->bad.n > 0 && repo_check_present(s->lineage->repo, why) < 0)
+        return -1;
+
     /* A second pass over the maps finds those that name a bad pack. */
     if (s->bad.n > 0 && (read_maps(s, why) < 0 || leave_out_deleted(s, list, why) < 0))
         return -1;

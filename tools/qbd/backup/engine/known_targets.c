@@ -28,6 +28,14 @@ struct target_name known_targets_name(const char *target)
     return name;
 }
 
+static void note_schedule(json_t *targets, json_t *schedule)
+{
+    const char *target = json_text(schedule, "target");
+    bool has_key = json_is_string(json_object_get(targets, target));
+    if (*target && *json_text(schedule, "last_backup") && !has_key)
+        json_object_set(targets, target, json_object_get(schedule, "key_file"));
+}
+
 json_t *known_targets_list(struct cluster_handle *c, struct why *why)
 {
     json_auto_t *volumes = cluster_call(c, "GET", NULL, why, "/v1/volumes?hidden=true&poll=false");
@@ -43,8 +51,7 @@ json_t *known_targets_list(struct cluster_handle *c, struct why *why)
             json_object_set_new(targets, target, json_null());
     }
     json_array_foreach(schedules, i, item)
-        if (*json_text(item, "target") && *json_text(item, "last_backup"))
-            json_object_set(targets, json_text(item, "target"), json_object_get(item, "key_file"));
+        note_schedule(targets, item);
     return targets;
 }
 
@@ -67,6 +74,13 @@ json_t *known_targets_find(json_t *targets, const char *target)
             found = key_file;
     }
     return found;
+}
+
+bool known_targets_have_key(struct cluster_handle *c, const char *target)
+{
+    struct why ignored;
+    json_auto_t *targets = known_targets_list(c, &ignored);
+    return json_is_string(known_targets_find(targets, target));
 }
 
 int known_targets_reopen(struct cluster_handle *c, struct repo *r,

@@ -20,6 +20,8 @@ json_t *known_targets_list(struct cluster_handle *c, struct why *why);
 /* Returns the member of such an object for this target, or NULL. */
 json_t *known_targets_find(json_t *targets, const char *target);
 
+/* Returns true if a schedule has made backups in this target with a key file. */
+bool known_targets_have_key(struct cluster_handle *c, const char *target);
 /* Opens the target again with the key file of a schedule, after repo_open() has failed for lack of
  * a key. Without such a schedule, it returns -EKEYREJECTED and keeps `why`. */
 MUST_USE int known_targets_reopen(struct cluster_handle *c, struct repo *r,

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "base/daemon/checks.h"
+#include "base/input/secret.h"
 #include "tools/qbd/backup/engine/known_targets.h"
 #include "tools/qbd/setup/data_dir.h"
 
@@ -23,9 +24,11 @@ int new_target_check_name(const char *path, struct why *why)
     char copy[PATH_MAX];
     snprintf(copy, sizeof copy, "%s", path);
     const char *name = basename(copy);
-    if (name[0] == ' ' || name[strlen(name) - 1] == ' ')
-        return why_set(
-            why, "the new target \"%.200s\" begins or ends with a space; remove the space", path);
+    if (secret_flaw(name, strlen(name)) || name[0] == ' ' || name[strlen(name) - 1] == ' ')
+        return why_set(why,
+                       "the new target \"%.200s\" begins or ends with a space or an invisible "
+                       "character; remove that",
+                       path);
     return 0;
 }
 
@@ -55,7 +58,8 @@ static int check_outlives_pod(const char *path, struct why *why)
                    path);
 }
 
-/* A share that is not mounted leaves an empty directory. */
+/* A share that is not mounted leaves an empty directory. A bucket that somebody has emptied must
+ * not look healthy either, while its old versions expire. */
 static int check_never_used(struct cluster_handle *c, const char *target, bool was_used,
                             struct why *why)
 {
@@ -67,16 +71,18 @@ static int check_never_used(struct cluster_handle *c, const char *target, bool w
     if (!was_used && !known_targets_find(targets, target))
         return 0;
     return why_set(why,
-                   "%s has no backups, although this cluster has made some there; mount its file "
-                   "system, or start the target anew with qbd backup create --force",
-                   target);
+                   "%s has no backups, although this cluster has made some there; %s, or start the "
+                   "target anew with qbd backup create --force",
+                   target,
+                   target_is_s3(target) ? "check the server and who has deleted them"
+                                        : "mount its file system");
 }
 
 static int check_encryption_is_chosen(const struct backup_request *rq, struct why *why)
 {
     /* The manager has asked for the choice when the schedule was set. A schedule of an earlier
      * version counts as having chosen no encryption. */
-    if (rq->key_file || rq->no_encryption || rq->is_scheduled)
+    if (rq->no_encryption || rq->is_scheduled)
         return 0;
     return why_set(why,
                    "%s is a new target, so choose whether it is encrypted: give a key with "
@@ -84,15 +90,21 @@ static int check_encryption_is_chosen(const struct backup_request *rq, struct wh
                    rq->target);
 }
 
-int new_target_check(struct cluster_handle *c, const struct backup_request *rq, bool was_used,
-                     struct why *why)
+static int check_directory(const char *target, struct why *why)
 {
-    if (target_is_s3(rq->target))
-        return check_encryption_is_chosen(rq, why);
-
-    struct target_name path = known_targets_name(rq->target);
-    if (new_target_check_name(rq->target, why) < 0 || data_dir_check_mounted(path.s, why) < 0 ||
-        check_outlives_pod(path.s, why) < 0)
+    struct target_name path = known_targets_name(target);
+    if (new_target_check_name(target, why) < 0 || data_dir_check_mounted(path.s, why) < 0)
         return -1;
-    return rq->starts_anew ? 0 : check_never_used(c, rq->target, was_used, why);
+    return check_outlives_pod(path.s, why);
+}
+
+int new_target_check(struct cluster_handle *c, const struct backup_request *rq,
+                     struct new_target facts, struct why *why)
+{
+    bool is_s3 = target_is_s3(rq->target);
+    if (!is_s3 && check_directory(rq->target, why) < 0)
+        return -1;
+    if (!rq->starts_anew && check_never_used(c, rq->target, facts.was_used, why) < 0)
+        return -1;
+    return is_s3 && !facts.has_key ? check_encryption_is_chosen(rq, why) : 0;
 }

@@ -9,9 +9,13 @@
 
 #include "tools/qbd/backup/engine/backup.h"
 
-/* `was_used` says that the caller knows of an earlier backup in this place. */
+struct new_target {
+    bool was_used; /* The caller knows of an earlier backup in this place. */
+    bool has_key;
+};
+
 MUST_USE int new_target_check(struct cluster_handle *c, const struct backup_request *rq,
-                              bool was_used, struct why *why);
+                              struct new_target facts, struct why *why);
 /* Does only the checks of a directory's name, which hold on every host. */
 MUST_USE int new_target_check_name(const char *path, struct why *why);
 

@@ -230,9 +230,7 @@ int repo_check_present(struct repo *r, struct why *why)
 {
     if (!r->had_config || target_answers(r->target))
         return 0;
-    why_set(why, "%s has disappeared during this command; check its mount or its server",
-            r->target->name);
-    return -EIO;
+    return target_refuse_absent(r->target, why);
 }
 
 /* Reads, decrypts and checks a file, and tries twice before it reports damage. A file also counts

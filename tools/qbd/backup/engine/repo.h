@@ -40,7 +40,6 @@ struct tags {
 bool tags_have(const struct tags *set, const struct tag *tag);
 void tags_add(struct tags *set, const struct tag *tag);
 
-#define REPO_CONFIG_KEY "qbd-backup.json"
 #define REPO_FORMAT 3
 
 struct repo_config {

@@ -57,6 +57,7 @@ static int delete_draft(struct restore *r, struct why *why)
 static int create_draft(struct import *i, json_t *properties, struct why *why)
 {
     struct restore *r = &i->r;
+    i->image->sector_bytes = (uint64_t)json_number_or(properties, "sector_size_bytes", 0);
     if (image_read(i->image, i->buffer[0], PACK_BYTES, why) < 0 ||
         image_check_start(i->image, i->buffer[0], why) < 0)
         return -1;
