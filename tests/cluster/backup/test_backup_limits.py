@@ -62,7 +62,7 @@ def reads_a_full_manifest_of_100_tib(t):
         target.put(json.dumps(target.manifest | changes, separators=(",", ":")), [sequence])
 
     listed = target.list()
-    require(listed.count("100 TiB") == 4 and "damaged" not in listed, listed)
+    require(listed.count("100TiB") == 4 and "damaged" not in listed, listed)
 
     with Opened(t, target.path, "db") as opened:
         h = connect(opened.uri)

@@ -5,10 +5,8 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <libgen.h>
-#include <linux/fs.h>
 #include <poll.h>
 #include <stdlib.h>
-#include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -340,14 +338,10 @@ static void choose_sector_of_mbr(struct image *im)
     struct contents *c = &im->contents;
     uint64_t large_bytes =
         min_u64(c->min_bytes, UINT64_MAX / BLOCK_SIZE) * (BLOCK_SIZE / SMALL_SECTOR_BYTES);
-    uint64_t device_bytes = 0;
-    int device_sector_bytes = 0;
+    struct source_device device = source_use_device(&im->use);
 
-    bool fits_large_device = strcmp(im->format, "raw") == 0 && im->use.fd > 0 &&
-                             ioctl(im->use.fd, BLKSSZGET, &device_sector_bytes) == 0 &&
-                             device_sector_bytes == BLOCK_SIZE &&
-                             ioctl(im->use.fd, BLKGETSIZE64, &device_bytes) == 0 &&
-                             large_bytes <= device_bytes;
+    bool fits_large_device = strcmp(im->format, "raw") == 0 && device.sector_bytes == BLOCK_SIZE &&
+                             large_bytes <= device.size_bytes;
     if (im->sector_bytes ? im->sector_bytes != BLOCK_SIZE : !fits_large_device)
         return;
 

@@ -5,7 +5,9 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/fs.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
 #include <unistd.h>
@@ -175,6 +177,14 @@ int source_use_check(const struct source_use *u, const char *name, struct why *w
             return -1;
     }
     return u->fd > 0 ? check_stamp(u->fd, u->stamp, name, why) : 0;
+}
+
+struct source_device source_use_device(const struct source_use *u)
+{
+    struct source_device d;
+    bool is_device = u->fd > 0 && ioctl(u->fd, BLKSSZGET, &d.sector_bytes) == 0 &&
+                     ioctl(u->fd, BLKGETSIZE64, &d.size_bytes) == 0;
+    return is_device ? d : (struct source_device){0};
 }
 
 int source_use_claim_output(struct source_use *u, int fd, uint64_t bytes, struct why *why)

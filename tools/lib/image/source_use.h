@@ -21,6 +21,14 @@ MUST_USE int source_use_begin(struct source_use *u, int fd, const char *name, st
 MUST_USE int source_use_add(struct source_use *u, const char *path, struct why *why);
 /* Fails if a program that holds no lock has written to the source since then. */
 MUST_USE int source_use_check(const struct source_use *u, const char *name, struct why *why);
+
+struct source_device {
+    uint64_t size_bytes;
+    int sector_bytes;
+};
+/* Returns zeroes unless the source is a block device. */
+struct source_device source_use_device(const struct source_use *u);
+
 /* Claims the block device that an export will overwrite. It ignores any other kind of file. */
 MUST_USE int source_use_claim_output(struct source_use *u, int fd, uint64_t bytes, struct why *why);
 void source_use_end(struct source_use *u);
