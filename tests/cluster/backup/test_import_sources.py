@@ -142,7 +142,8 @@ def other_types(a):
 
 def expensive_image(a):
     """The thin vmdk file is honest, but its check takes longer than its space suggests."""
-    shell(a, f"qemu-img create -f vmdk thin.vmdk 1500G; {IMPORT} thin.vmdk thin")
+    shell(a, "qemu-img create -f vmdk thin.vmdk 1500G")
+    shell(a, f"ulimit -s 131072; {IMPORT} thin.vmdk thin")  # The stacks must not count that much.
     shell(a, "qbd volume delete thin --now --yes")
     shell(
         a, "qemu-img create -f qcow2 -o cluster_size=512 big.qcow2 1M; truncate -s 128G big.qcow2"

@@ -23,6 +23,7 @@ enum { LISTENER_FD = 3, UNTRUSTED_FD, N_FDS };
 #define ACCESS_ALL ((LANDLOCK_ACCESS_FS_MAKE_SYM << 1) - 1) /* Of Landlock's first version. */
 #define ACCESS_RUN (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_EXECUTE)
 #define ACCESS_WRITE (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE)
+#define STACK_BYTES (1u << 20)
 #define IOCTL_TYPE_MASK 0xff00
 #define IOCTL_TYPE_BLOCK 0x1200
 
@@ -96,7 +97,11 @@ static bool limit_resources(const struct sandbox *s)
         (signal(SIGXFSZ, SIG_IGN) == SIG_ERR ||
          !lower_limit(RLIMIT_FSIZE, SANDBOX_OUTPUT_MAX_BYTES, SANDBOX_OUTPUT_MAX_BYTES)))
         return false;
-    if (s->memory_bytes && !lower_limit(RLIMIT_DATA, s->memory_bytes, s->memory_bytes))
+
+    /* The stacks of threads count as data. On a busy machine, qemu starts up to 64 threads, whose
+     * usual stacks of 8 MiB would exceed the limit. */
+    if (s->memory_bytes && (!lower_limit(RLIMIT_DATA, s->memory_bytes, s->memory_bytes) ||
+                            !lower_limit(RLIMIT_STACK, STACK_BYTES, STACK_BYTES)))
         return false;
     if (s->cpu_s && !lower_limit(RLIMIT_CPU, s->cpu_s, s->cpu_s + 1))
         return false;

@@ -189,7 +189,7 @@ int image_run_qemu(const struct image *im, const char *const argv[],
     if (ret)
         *ret = lseek(s.output, 0, SEEK_SET) == 0 ? json_loadfd(s.output, 0, NULL) : NULL;
     struct why cause = take_errors(&s);
-    if (status < 0)
+    if (status < 0 || task_check(why) < 0) /* Ctrl-C also ends qemu-img. */
         return -1;
 
     /* Without memory, qemu reports an error or aborts. */
@@ -205,8 +205,9 @@ int image_run_qemu(const struct image *im, const char *const argv[],
 
     /* Some damaged images make qemu abort. */
     if (WIFSIGNALED(status))
-        return why_set(why, "qemu-img was killed by signal %d on %s%s", WTERMSIG(status), im->name,
-                       s.writes ? "" : ", which may be damaged; get it again");
+        return why_set(why, "qemu-img was killed by signal %d on %s%s%s%s", WTERMSIG(status),
+                       im->name, s.writes ? "" : ", which may be damaged; get it again",
+                       cause.text[0] ? "; it has said: " : "", cause.text);
     why_set(why, "qemu-img exited with status %d%s%s", WEXITSTATUS(status),
             cause.text[0] ? ": " : "", cause.text);
     return WEXITSTATUS(status) == SANDBOX_FAILED ? -1 : WEXITSTATUS(status);
