@@ -210,14 +210,16 @@ void proof_report(const struct replica *r, json_t *problems)
         return;
 
     char advice[512];
-    snprintf(advice, sizeof advice,
-             "Start the other disks of its volumes, with this version of qbd. If one is lost for "
-             "good, and this disk has not run since it was copied, run `qbd disk adopt "
-             "--trust-copy %s` on its host. With an older copy, that loses acknowledged writes.",
-             r->drive.directory);
+    snprintf(
+        advice, sizeof advice,
+        "Start the other disks of its volumes, with this version of qbd. If one is lost for "
+        "good, and this disk was not copied or has not run since the copy, run `qbd disk adopt "
+        "--trust-copy %s` on its host. With an older copy, that loses acknowledged writes.",
+        r->drive.directory);
     problem_add(problems, "disk_copied", advice,
-                "its files were copied or restored, so its replicas do not vote until other disks "
-                "have confirmed that they are current; it waits for %s",
+                "its files were copied or restored, or their owner, mode or label was changed, so "
+                "its replicas do not vote until other disks have confirmed that they are current; "
+                "it waits for %s",
                 silent ? silent : "their newest writes");
 }
 
@@ -234,9 +236,10 @@ void proof_start(struct replica *r)
     if (!store_is_unproven(r->store))
         return;
 
-    log_warning("the files of shard %u were copied or restored; its replicas vote when the other "
-                "voters have confirmed that they are current",
-                r->shard);
+    log_warning(
+        "the files of shard %u were copied or restored, or their owner, mode or label was "
+        "changed; its replicas vote when the other voters have confirmed that they are current",
+        r->shard);
     list_for_each(l, &r->groups->live)
         container_of(l, struct replica_group, link)->is_unproven = true;
     timer_set(r->reactor, &r->proof->timer, io_now(r->reactor));

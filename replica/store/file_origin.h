@@ -5,7 +5,8 @@
 
 #include "replica/store/disk/starts.h"
 
-/* Call it before the first write to the file. The result is all zero after an error. */
+/* Call it before the first write to the file, whose lock the caller holds. It marks a file that has
+ * no marker yet (docs/internals/stamps.md#copied-files). The result is all zero after an error. */
 struct file_origin file_origin_of(const char *path);
 
 #endif

@@ -61,7 +61,9 @@ def a_move_while_a_disk_is_lost(t, a, b, c):
     move(a)
     start(a)
     expect_waiting(c)
-    require("waits for b-disk1" in a.qbd("status", "--json").stdout, "the voter is not named")
+    status = a.qbd("status", "--json").stdout
+    require("waits for b-disk1" in status, "the voter is not named")
+    require("owner, mode or label" in status, "a possible cause is not named")
 
     a.qbd("disk", "adopt", "--trust-copy", a.disk())
     a.end()

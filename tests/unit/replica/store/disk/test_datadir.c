@@ -4,8 +4,10 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <sys/file.h>
 #include <sys/prctl.h>
+#include <sys/vfs.h>
 #include <sys/wait.h>
 #include <time.h>
 
@@ -702,3 +704,50 @@ TEST(a_locked_directory_is_waited_for)
 
 EACH_TEST(WITH(setup_reactor, teardown_reactor));
 ALL_TESTS(WITH(make_dir, remove_dir));
+
+/* ---- copied files ---- */
+
+static struct file_origin origin_at_start(void)
+{
+    struct datadir d;
+    assert_int_equal(open_it(&d), 0);
+    struct file_origin origin = d.shard[0].origin;
+    datadir_close(&d);
+    return origin;
+}
+
+static bool shows_reserved_blocks(void)
+{
+    struct statfs fs;
+    assert_int_equal(statfs(data, &fs), 0);
+    uint32_t type = (uint32_t)fs.f_type;
+    return type == EXT4_SUPER_MAGIC || type == XFS_SUPER_MAGIC || type == BTRFS_SUPER_MAGIC;
+}
+
+TEST(a_wal_that_was_overwritten_in_place_has_another_id)
+{
+    fresh("overwritten");
+    format_ok();
+    if (!shows_reserved_blocks()) {
+        print_message("SKIP: the test directory is not on ext4, XFS or btrfs\n");
+        skip();
+    }
+
+    /* Neither the marker nor a write looks like a restore. */
+    uint64_t id = origin_at_start().id;
+    assert_false(origin_at_start().was_touched);
+    write_to_wal(1);
+    assert_int_equal(origin_at_start().id, id);
+
+    /* `cp` empties the file before it writes, and `rsync --inplace` sets the length afterward. */
+    const uint64_t lengths[] = {0, geometry.wal_bytes};
+    for (unsigned i = 0; i < ARRAY_LEN(lengths); i++) {
+        assert_int_equal(truncate(file("wal"), (off_t)lengths[i]), 0);
+        put("wal", (off_t)geometry.wal_bytes - 1, "", 1);
+
+        /* A start that ends before it has recorded the id must leave the evidence. */
+        opens();
+        assert_int_not_equal(origin_at_start().id, id);
+        id = origin_at_start().id;
+    }
+}
