@@ -7,6 +7,7 @@ const struct field site_record_fields[] = {
     {FIELD("token", site_record, token)},
     {FIELD("addresses", site_record, addresses)},
     {FIELD("rate_bytes", site_record, rate_bytes)},
+    {FIELD_AS(FIELD_JSON_OBJECT, "saved_names", site_record, saved_names)},
     {0},
 };
 

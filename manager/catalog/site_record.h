@@ -14,6 +14,9 @@ struct site_record {
     const char *token;     /* The other site has issued it (base/api/join_token.h). */
     const char *addresses; /* Separated by commas. They replace those in the token. */
     uint64_t rate_bytes;   /* The limit for the rounds in each second, or 0. */
+    /* The last answers of the name server for its managers (base/uring/name_cache.h), or NULL. A
+     * new leader needs them too, so they are not in the files of a host. */
+    json_t *saved_names;
 };
 
 extern const struct field site_record_fields[];

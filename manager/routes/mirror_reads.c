@@ -136,6 +136,8 @@ static void reply_listing(struct operation *op)
     /* A local run gets the mirror's record. The other site gets the present addresses and keys of
      * the managers. */
     if (!op->rq->site[0]) {
+        struct site_record site = site_record_get(m->term.catalog, record.site);
+        json_object_set_new(reply, "saved_names", json_deep_copy(site.saved_names));
         json_object_set_new(reply, "mirror", json_deep_copy(stored));
         json_put_count(reply, "every_s", mirror_every_s(m, &record));
         json_put_text(reply, "cluster", uuid_format(book_cluster(m->book), text));

@@ -356,6 +356,14 @@ static void update_site(struct api_request *rq, const char *name)
     (void)!site_record_save(rq->catalog, name, &site);
 }
 
+static void save_names(struct api_request *rq, const char *name)
+{
+    struct site_record site = site_record_get(rq->catalog, name);
+    site.saved_names = json_object_get(rq->body, "saved_names");
+    if (site.exists && json_object_size(site.saved_names) > 0)
+        (void)!site_record_save(rq->catalog, name, &site);
+}
+
 /* Stores a run's report in the mirror's record. The volumes in `current` are up to date, so their
  * pause ends. The step "end" also ends the run. */
 static void take_report(struct api_request *rq, const struct mirror_record *record,
@@ -366,6 +374,7 @@ static void take_report(struct api_request *rq, const struct mirror_record *reco
     json_t *memory = json_object_get(rq->body, "memory");
 
     update_site(rq, record->site);
+    save_names(rq, record->site);
     note_round(s, rq, &changed);
 
     for (size_t i = 0; i < json_array_size(json_object_get(rq->body, "current")); i++) {

@@ -9,6 +9,7 @@ import threading
 
 from hosts import enter_network, ip, make_host, make_switch
 from qbdtest import main, run, say, wait_until
+from sites import catch_up
 
 
 class NameServer:
@@ -39,6 +40,23 @@ class NameServer:
                 self.socket.sendto(query[:2] + header + query[12:end] + record, peer)
 
 
+class Secondary:
+    """A cluster of one host, which mirrors the volume `mirrored` of the host `primary`."""
+
+    def __init__(self, host, primary):
+        self.host = host
+        host.init()
+        host.qbd("site", "add", "a", primary.token("--role", "site", "--name", "b"))
+        primary.qbd("site", "add", "b", host.token("--role", "site", "--name", "a"))
+        primary.qbd("volume", "create", "mirrored", "4M")
+        primary.qbd("mirror", "add", "mirrored", "--to", "b")
+        host.qbd("mirror", "add", "mirrored", "--from", "a", "--every", "5s", "--replicas", "1")
+        catch_up(self)
+
+    def mirror(self):
+        return self.host.json("mirror", "list")[0]
+
+
 def await_health(host):
     def is_healthy():
         return host.qbd("status", "--check", check=False).returncode == 0
@@ -66,6 +84,7 @@ def use_volume(t, storage, client, pattern):
     uri = client.attach_socket("db")
     run([*client.prefix, "qemu-io", "-f", "raw", "-c", f"write -P {pattern} 0 4M", uri])
     client.qbd("detach", "db")
+    storage.qbd("bench", "db", "--runtime", "1", "--connections", "2")
 
     # A backup and a restore reach the front end through libnbd, which has its own lookup.
     storage.qbd("backup", "create", "db", t.path(f"target{pattern}"))
@@ -114,7 +133,8 @@ def scenario(t):
     make_switch()
     server = NameServer(t)
     a, b, c, client = hosts = [make_host(t, number).shorten_sockets() for number in range(1, 5)]
-    for host in a, b, c:
+    remote = make_host(t, 5)
+    for host in a, b, c, remote:
         server.records[f"{host.name}.example.org"] = host.address
         host.address = f"{host.name}.example.org"
 
@@ -124,15 +144,17 @@ def scenario(t):
     client.join(a.token("--role", "client"))
     await_health(a)
     a.qbd("volume", "create", "db", "64M")
-    for name, address in server.records.items():
-        await_saved(hosts, name, address)
+    for host in a, b, c:
+        await_saved(hosts, host.address, server.records[host.address])
     is_one_writer(b, server.records[c.address])
+    secondary = Secondary(remote, a)
 
     say("all hosts boot without a name server")
     server.is_silent = True
-    reboot(hosts)
-    for host in c, client:
+    reboot([*hosts, remote])
+    for host in c, client, remote:
         await_health(host)
+    catch_up(secondary)
     use_volume(t, b, client, 1)
 
     say("a name gets a new address")
@@ -140,12 +162,17 @@ def scenario(t):
     move(c, server, "192.0.2.99")
     await_saved(hosts, c.address, "192.0.2.99")
     await_health(a)
+    catch_up(secondary)
 
     say("the name server has forgotten all names")
     server.records = {}
     reboot(hosts)
     await_health(c)
     use_volume(t, c, client, 2)
+
+    say("the mirror needs the manager that has moved")
+    remote.qbd("site", "set", "a", "address", c.node("manager")["client_address"])
+    catch_up(secondary)
 
 
 enter_network()

@@ -265,7 +265,8 @@ static void free_child(struct child *c)
 
 bool run_at(unsigned site)
 {
-    struct mirror_io io = {call_here, ask_there, write_batch, work, sleep_ms};
+    struct mirror_io io = {
+        .call = call_here, .ask = ask_there, .write = write_batch, .work = work, .sleep = sleep_ms};
     rig_select(site);
     for (unsigned i = 0; !rig.child[site] || rig.child[site]->has_ended; i++, pass_s(1))
         assert_true(i < WAIT_S);

@@ -27,6 +27,9 @@ struct bench_options {
     const char *workload; /* the name given on the command line */
     const char *uri, *volume_name;
     bool is_uri_temporary; /* It names credentials that end with this command. */
+    /* The parts of a temporary URI, for bench_route(). */
+    const char *tls_dir;
+    char address[ADDRESS_MAX_BYTES];
     bool reads, writes, sequential;
     bool unaligned;        /* requests of any length up to block_bytes, at any byte address */
     unsigned read_percent; /* for a workload that reads and writes */
@@ -84,6 +87,10 @@ struct bench_export {
  */
 MUST_USE int bench_run(const struct bench_options *o, struct journal *j, struct bench_result *ret,
                        struct why *why);
+
+/* Returns the URI for one new connection, which is valid until the next call, or NULL. It differs
+ * from o->uri if no name server answers for the front end (tools/qbd/bench/command.c). */
+const char *bench_route(const struct bench_options *o, struct why *why);
 
 /* Connects to the export and fetches its properties (tools/qbd/bench/verify.c). Returns 0 or -1. */
 MUST_USE int bench_probe_export(const struct bench_options *o, struct bench_export *ret,

@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd bench (docs/man/qbd-bench.scd). This file parses the command line and refuses to
  * overwrite data without --overwrite. bench.h lists the other files. */
+#include "base/util/text.h"
 #include "tools/lib/admin/pinned_tls.h"
 #include "tools/qbd/bench/bench.h"
 #include "tools/lib/common/terminal.h"
+#include "tools/lib/transfer/tunnel.h"
 #include "tools/qbd/local/local.h"
 
 #include <inttypes.h>
@@ -219,9 +221,34 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
     atexit(close_credentials);
     if (tls)
         client_nbd_uri(n.client_address, a->volume, tls, a->uri, sizeof a->uri);
+    TEXT_SET(a->o.address, tls ? n.client_address : "");
+    a->o.tls_dir = tls;
 
     cluster_close(&c);
     return tls ? 0 : -1;
+}
+
+const char *bench_route(const struct bench_options *o, struct why *why)
+{
+    static char uri[LOCAL_URI_MAX];
+    static bool has_warned;
+    char address[ADDRESS_MAX_BYTES];
+
+    if (!o->is_uri_temporary)
+        return o->uri;
+    if (tunnel_route(o->address, address, why) < 0)
+        return NULL;
+
+    if (strcmp(address, o->address) != 0 && !has_warned) {
+        fprintf(stderr,
+                "qbd bench: no name server answers for %s, so the requests pass through a local "
+                "relay, which makes them slower\n",
+                o->address);
+        has_warned = true;
+    }
+
+    client_nbd_uri(address, o->volume_name, o->tls_dir, uri, sizeof uri);
+    return uri;
 }
 
 static int find_uri(struct bench_arguments *a, struct why *why)

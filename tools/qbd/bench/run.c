@@ -492,7 +492,10 @@ static void connection_begin(struct bench *b, struct connection *c)
 
     nbd_set_pread_initialize(c->nbd, false);
     nbd_set_uri_allow_local_file(c->nbd, true); /* The URI may name local certificate files. */
-    if (nbd_aio_connect_uri(c->nbd, b->o->uri) < 0) {
+    const char *uri = bench_route(b->o, &c->why);
+    if (!uri) {
+        connection_drop(b, c);
+    } else if (nbd_aio_connect_uri(c->nbd, uri) < 0) {
         note_failure(c);
         connection_drop(b, c);
     }

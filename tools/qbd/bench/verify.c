@@ -24,11 +24,13 @@ static struct nbd_handle *open_export(const struct bench_options *o, const char 
 {
     struct nbd_handle *nbd;
     for (time_t begin = time(NULL);; usleep(20000)) {
-        nbd = nbd_create();
-        if (nbd && nbd_set_uri_allow_local_file(nbd, true) == 0 && nbd_connect_uri(nbd, uri) == 0)
+        const char *route = o->uri ? bench_route(o, why) : uri;
+        nbd = route ? nbd_create() : NULL;
+        if (nbd && nbd_set_uri_allow_local_file(nbd, true) == 0 && nbd_connect_uri(nbd, route) == 0)
             break;
 
-        why_set(why, "cannot connect to %s: %s", uri, nbd_get_error());
+        if (route)
+            why_set(why, "cannot connect to %s: %s", uri, nbd_get_error());
         nbd_close(nbd);
         if (o->reconnect_s == 0 || difftime(time(NULL), begin) > o->reconnect_s)
             return NULL;

@@ -6,6 +6,8 @@
 #include <pthread.h>
 #include <stdlib.h>
 
+#include "base/uring/name_cache.h"
+#include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/lib/transfer/export.h"
 #include "tools/lib/transfer/task.h"
@@ -89,9 +91,31 @@ static void sleep_ms(struct mirror_io *io, unsigned ms)
     clock_sleep_ms(ms);
 }
 
+/* It covers all managers of the site, because the one that has answered may fail later. */
+static json_t *look_up_names(struct mirror_io *io, bool is_patient)
+{
+    const struct join_token *token = &process_of(io)->site[0].token;
+    json_t *answers = json_object();
+
+    for (unsigned i = 0; i < token->n_managers; i++) {
+        struct host_port parts;
+        if (parse_host_port(token->manager[i], &parts) < 0)
+            continue;
+
+        if (is_patient)
+            name_cache_refresh(parts.host);
+        else
+            (void)!name_cache_resolve(parts.host, &(struct name_ips){0});
+
+        json_auto_t *all = name_cache_export();
+        json_object_set(answers, parts.host, json_object_get(all, parts.host));
+    }
+    return answers;
+}
+
 int mirror_process_run(struct invocation *in)
 {
-    struct process p = {{call, ask, write_batch, work, sleep_ms},
+    struct process p = {{call, ask, write_batch, work, sleep_ms, name_cache_import, look_up_names},
                         .lock = PTHREAD_MUTEX_INITIALIZER,
                         .spec = {.cluster = &in->cluster, .writes = true},
                         .link.spec = &p.spec};

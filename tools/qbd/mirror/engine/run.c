@@ -33,6 +33,10 @@ static int report_end(struct run *r, int err, struct why *why)
                             json_sprintf("%.1024s", json_text(r->listing[THERE], "managers")));
     }
 
+    /* A site that does not answer may have a new address. An order must not wait for a lookup. */
+    if (r->io->look_up_names && r->record && !*json_text(r->record, "order"))
+        json_object_set_new(body, "saved_names", r->io->look_up_names(r->io, !r->listing[THERE]));
+
     return run_post(r, HERE, "end", body, err ? &report_failure : why) ? err : -1;
 }
 
@@ -45,6 +49,8 @@ int mirror_run(struct mirror_io *io, const char *id, struct why *why)
                     .memory = json_object()};
 
     int err = run_list_here(&r, why);
+    if (!err && io->recall_names)
+        io->recall_names(json_object_get(r.listing[HERE], "saved_names"));
     if (!err)
         err = json_text_is(r.record, "order", "demote")    ? run_demote(&r, why)
               : json_text_is(r.record, "order", "promote") ? run_promote(&r, why)

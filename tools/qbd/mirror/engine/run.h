@@ -33,6 +33,12 @@ struct mirror_io {
     /* Runs up to BATCHES_PER_TURN workers at once. All their writes are for one target. */
     int (*work)(struct mirror_io *io, mirror_worker_fn *worker, void *user, struct why *why);
     void (*sleep)(struct mirror_io *io, unsigned ms);
+
+    /* These two are NULL if addresses need no lookup. The first lets `ask` use the answers that
+     * the second has returned in an earlier run. With `is_patient`, it waits for a slow name
+     * server. */
+    void (*recall_names)(json_t *saved);
+    json_t *(*look_up_names)(struct mirror_io *io, bool is_patient);
 };
 
 /* `id` is the run's id from the leader, which also gets the result. Returns 0 or -1. */
