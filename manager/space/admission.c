@@ -440,12 +440,19 @@ static struct shortfall worse_of(struct shortfall a, struct shortfall b)
     return !a.disk || (b.disk && b.bytes > a.bytes) ? b : a;
 }
 
+static bool is_on_own_class(const struct managed_group *g, const struct inventory_member *m)
+{
+    const char *name = disk_facts(g->volume->manager, m->disk).disk_class;
+    return name && strcmp(name, classes_of_volume(g->volume)) == 0;
+}
+
 static struct shortfall judge_peak(const struct forecast *f, const struct managed_group *g,
                                    enum space_purpose purpose)
 {
     struct shortfall worst = {0};
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-        if (!limits_peak(g, m))
+        /* The limit for a change of class protects only the disks of the new class. */
+        if (!limits_peak(g, m) || (purpose == SPACE_FOR_BALANCE && !is_on_own_class(g, m)))
             continue;
 
         struct plan_shard space =
@@ -475,6 +482,25 @@ static struct shortfall judge_final(const struct forecast *f, const struct manag
     return can_write_with(g, n_with_room) ? (struct shortfall){0} : worst;
 }
 
+/* Returns true for the flatten of a clone whose base is not bound to the clone's class. */
+static bool changes_class(const struct job *job)
+{
+    if (job->kind != JOB_FLATTEN || job->is_forced)
+        return false;
+
+    const struct managed_volume *clone = job->needs[0].volume, *base = clone;
+    struct manager *m = clone->manager;
+    if (!classes_are_mixed(m) || !*classes_of_volume(clone))
+        return false;
+
+    for (unsigned depth = 0; depth < CLONE_DEPTH_MAX && managed_label(base)->base.group; depth++) {
+        base = managed_find(m, managed_label(base)->base.group);
+        if (!base || strcmp(classes_of_volume(base), classes_of_volume(clone)) != 0)
+            return true;
+    }
+    return false;
+}
+
 /* Returns the worst lack of space. A forced job only has to fit at its peak. Any other job must
  * stay below one limit at its peak, and below the limit of its kind after its end. */
 static struct shortfall judge(const struct space_summary *s, const struct job *job,
@@ -482,6 +508,7 @@ static struct shortfall judge(const struct space_summary *s, const struct job *j
 {
     struct forecast f = make_forecast(s, job, counts_other_jobs);
     struct shortfall worst = {0};
+    bool has_class_limit = changes_class(job);
 
     for (const struct job_need *n = job->needs; n < job->needs + job->n_needs; n++) {
         if (n->peak_bytes == 0) /* The job only frees space in this volume. */
@@ -492,6 +519,8 @@ static struct shortfall judge(const struct space_summary *s, const struct job *j
             } else {
                 worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_JOB));
                 worst = worse_of(worst, judge_final(&f, g, purposes[job->kind]));
+                if (has_class_limit)
+                    worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_BALANCE));
             }
         }
     }
@@ -523,36 +552,26 @@ static void assume_empty_trash(struct space_summary *s)
     }
 }
 
-struct shortfall admission_check(struct manager *m, const struct job *job)
+/* Returns the share of a job's bytes that one copy of the group stores. */
+static uint64_t share_of_group(const struct managed_volume *v, uint64_t group, enum job_kind kind,
+                               uint64_t bytes)
 {
-    struct space_summary *s = admission_summarize(m);
-    shortage_count_trash(m, s->disks);
-    if (job->is_forced)
-        ignore_stoppable_jobs(s, job);
+    double own = 0, total = 0;
+    if (bytes == 0)
+        return 0;
 
-    struct shortfall lack = judge(s, job, true);
-
-    /* Further judgments tell the user why the job does not fit. */
-    lack.is_for_other_jobs = lack.disk && !judge(s, job, false).disk;
-
-    assume_empty_trash(s);
-    lack.is_for_trash = lack.disk && !judge(s, job, true).disk;
-    admission_summary_free(s);
-    return lack;
+    for_each_group(g, v) {
+        total += weight_of(g, kind);
+        own += g->id == group ? weight_of(g, kind) / label_unit_blocks(managed_label(v)) : 0;
+    }
+    return own > 0 ? (uint64_t)((double)bytes * own / total) : 0;
 }
 
-struct shortfall admission_request(struct manager *m, const struct job *job)
-{
-    struct shortfall lack = admission_check(m, job);
-    MARK_IF(lack.disk, "manager: a job does not fit");
-    if (!lack.disk)
-        admission_reserve(job);
-    return lack;
-}
-
-/* The data goes to other disks than the present ones, so only the planner can tell if it fits. */
-const struct inventory_node *admission_check_class(struct managed_volume *v, const char *disk_class,
-                                                   unsigned n_replicas)
+/* The data goes to other disks than the present ones, so only the planner can tell if it fits. A
+ * job of this kind adds `job_bytes` to the volume. */
+static const struct inventory_node *find_full_in_class(struct managed_volume *v,
+                                                       const char *disk_class, unsigned n_replicas,
+                                                       enum job_kind kind, uint64_t job_bytes)
 {
     struct manager *m = v->manager;
     struct space_summary *s = summarize_reservations(m);
@@ -568,6 +587,7 @@ const struct inventory_node *admission_check_class(struct managed_volume *v, con
             continue;
         g->class_id = plan_class_id(disk_class);
         g->n_wanted = n_replicas ? (uint8_t)n_replicas : g->n_wanted;
+        g->used_bytes += share_of_group(v, g->id, kind, job_bytes);
     }
 
     struct plan_arrivals *arrivals = must_calloc(state.input.n_disks, sizeof *arrivals);
@@ -578,6 +598,51 @@ const struct inventory_node *admission_check_class(struct managed_volume *v, con
     moves_free_state(&state);
     admission_summary_free(s);
     return full_disk == PLAN_NONE ? NULL : m->inventory->disks.at[full_disk];
+}
+
+const struct inventory_node *admission_check_class(struct managed_volume *v, const char *disk_class,
+                                                   unsigned n_replicas)
+{
+    load_reservation(v);
+    return find_full_in_class(v, disk_class, n_replicas, v->job.kind, reserved_bytes(v));
+}
+
+/* Judges the copies that have yet to move to the class of their volume. */
+static struct shortfall judge_strays(const struct job_need *flatten)
+{
+    struct class_name name;
+    TEXT_SET(name.s, classes_of_volume(flatten->volume));
+    return (struct shortfall){
+        .disk = find_full_in_class(flatten->volume, name.s, 0, JOB_FLATTEN, flatten->peak_bytes),
+        .purpose = SPACE_FOR_BALANCE,
+        .is_for_strays = true};
+}
+
+struct shortfall admission_check(struct manager *m, const struct job *job)
+{
+    struct space_summary *s = admission_summarize(m);
+    shortage_count_trash(m, s->disks);
+    if (job->is_forced)
+        ignore_stoppable_jobs(s, job);
+
+    struct shortfall lack = judge(s, job, true);
+
+    /* Further judgments tell the user why the job does not fit. */
+    lack.is_for_other_jobs = lack.disk && !judge(s, job, false).disk;
+
+    assume_empty_trash(s);
+    lack.is_for_trash = lack.disk && !judge(s, job, true).disk;
+    admission_summary_free(s);
+    return !lack.disk && changes_class(job) ? judge_strays(job->needs) : lack;
+}
+
+struct shortfall admission_request(struct manager *m, const struct job *job)
+{
+    struct shortfall lack = admission_check(m, job);
+    MARK_IF(lack.disk, "manager: a job does not fit");
+    if (!lack.disk)
+        admission_reserve(job);
+    return lack;
 }
 
 /* Returns how many bytes a job may write until the member's shard reaches the limit. `share` has
@@ -655,7 +720,11 @@ struct why admission_explain(struct shortfall lack)
     struct why text;
     unsigned percent = space_limit_percent(lack.purpose);
 
-    if (lack.bytes == 0)
+    if (lack.is_for_strays)
+        why_set(&text,
+                "disk %s would become at least %u %% full when the volume moves to its class",
+                lack.disk->node.name, percent);
+    else if (lack.bytes == 0)
         why_set(&text, "the region table of disk %s is at least %u %% full", lack.disk->node.name,
                 percent);
     else

@@ -36,6 +36,7 @@ struct shortfall {
     enum space_purpose purpose;
     bool is_for_other_jobs; /* The job would fit without the reservations of other jobs. */
     bool is_for_trash;      /* The job would fit if the trash were empty. */
+    bool is_for_strays;     /* The disk has yet to get a copy of the volume, and `bytes` is 0. */
 };
 
 /* The use of all disks at one moment. It is valid until the caller returns to the loop. */
@@ -49,7 +50,7 @@ struct shortfall admission_check(struct manager *m, const struct job *job);
  * for a round, they become durable with the next catalog_sync(). */
 struct shortfall admission_request(struct manager *m, const struct job *job);
 /* Returns a disk that lacks the room for the volume's copies if it gets this class, or NULL. With
- * `n_replicas` 0, their number stays. */
+ * `n_replicas` 0, their number stays. The copies include what a running job has yet to write. */
 const struct inventory_node *admission_check_class(struct managed_volume *v, const char *disk_class,
                                                    unsigned n_replicas);
 /* Reserves space without a check. */

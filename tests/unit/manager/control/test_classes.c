@@ -310,4 +310,71 @@ TEST(a_volume_that_outgrows_its_new_class_leaves_room_there)
     assert_string_equal(json_text(ask("GET " VOLUME, media), "health"), "healthy");
 }
 
+static uint64_t clone_of(uint64_t origin, const char *name, const char *members)
+{
+    return id_of(ask("POST /v1/volumes {'name':'%s','from':{'volume_id':'%" PRIu64
+                     "','snapshot':'s'}%s}",
+                     name, origin, members));
+}
+
+static uint64_t make_base(unsigned n_mibs)
+{
+    add_hard_disks();
+    uint64_t media = create("media", ",'class':'hdd'");
+    fill("media", n_mibs);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", media);
+    pass_s(15);
+    return media;
+}
+
+static void expect_no_flatten(uint64_t id)
+{
+    char request[96];
+    snprintf(request, sizeof request, "POST " VOLUME "/flatten {}", id);
+    expect_refusal(request, "70 %");
+}
+
+TEST(a_flatten_into_another_class_must_fit_like_a_change_of_class)
+{
+    uint64_t media = make_base(48);
+    expect_no_flatten(clone_of(media, "a", ",'class':'nvme'"));
+
+    /* The copies of this clone have not reached their class yet. */
+    uint64_t b = clone_of(media, "b", "");
+    ask("PATCH " VOLUME " {'class':'nvme'}", b);
+    expect_no_flatten(b);
+}
+
+TEST(a_change_of_class_counts_the_rest_of_a_flatten)
+{
+    uint64_t a = clone_of(make_base(48), "a", "");
+    ask("POST " VOLUME "/flatten {}", a);
+    expect_no_room(a, "nvme");
+}
+
+TEST(a_flatten_into_another_class_runs_if_it_fits)
+{
+    uint64_t a = clone_of(make_base(26), "a", ",'class':'nvme'");
+    ask("POST " VOLUME "/flatten {}", a);
+    pass_s(120);
+    expect_disks(a, "d1 d2 d3");
+    assert_in_range(json_count(ask("GET /v1/disks/d1"), "fill_percent"), 35, 70);
+}
+
+TEST(further_replicas_wait_below_the_limit_for_healing)
+{
+    add_hard_disks();
+    uint64_t a = create("a", ",'class':'nvme','replicas':1");
+    uint64_t b = create("b", ",'class':'nvme','replicas':1");
+    fill("a", 31);
+    fill("b", 31);
+
+    ask("PATCH " VOLUME " {'replicas':3}", a);
+    ask("PATCH " VOLUME " {'replicas':3}", b);
+    pass_s(240);
+    expect_problem("too_few_replicas", "", "a disk with room");
+    for (unsigned i = 1; i <= 3; i++)
+        assert_in_range(json_count(ask("GET /v1/disks/d%u", i), "fill_percent"), 50, 90);
+}
+
 EACH_TEST(WITH(setup, rig_teardown));
