@@ -235,6 +235,20 @@ void classes_remember_default(struct manager *m)
         log_warning("cannot record the default class %s, so new disks may change it", chosen.s);
 }
 
+void classes_follow_rename(struct manager *m, const char *old_name, const char *new_name)
+{
+    struct settings_record settings = settings_record_get(m->term.catalog);
+    const char **name = is_automatic(&settings) ? &settings.chosen_class : &settings.default_class;
+    if (!*old_name || strcmp(*name, old_name) != 0 || classes_have(m, old_name) ||
+        !classes_have(m, new_name))
+        return;
+
+    *name = new_name;
+    if (settings_record_save(m->term.catalog, &settings) < 0)
+        log_warning("cannot record the default class %s; run `qbd cluster set default-class`",
+                    new_name);
+}
+
 bool classes_lack_default(const struct manager *m)
 {
     struct settings_record settings = settings_record_get(m->term.catalog);

@@ -669,6 +669,9 @@ bool classes_have(const struct manager *m, const char *name);
 struct class_name classes_default(const struct manager *m);
 /* Makes the manager's own choice last. The caller syncs the catalog. */
 void classes_remember_default(struct manager *m);
+/* Call it after a disk has changed its class. If that was the last disk of the default class, its
+ * new class becomes the default. The caller syncs the catalog. */
+void classes_follow_rename(struct manager *m, const char *old_name, const char *new_name);
 /* Returns true if the cluster has several classes, and the manager finds no default among them. */
 bool classes_lack_default(const struct manager *m);
 

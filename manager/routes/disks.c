@@ -36,10 +36,15 @@ void route_change_disk(struct api_request *rq)
         return;
     }
 
+    struct class_name old;
+    const char *present = disk_facts(rq->manager, disk).disk_class;
+    TEXT_SET(old.s, present ? present : "");
+
     struct node_record record = node_record(rq->manager, &disk->node.identity);
     record.disk_class = name;
     if (!update_disk(rq, disk, &record))
         return;
+    classes_follow_rename(rq->manager, old.s, name);
 
     overview_take(rq->manager, &v);
     api_reply_when_durable(rq, 200, health_disk(&v.in, disk));

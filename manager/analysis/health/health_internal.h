@@ -121,6 +121,7 @@ struct obstacle_text {
     const char *cause, *remedy;
 };
 struct obstacle_text health_obstacle_text(enum fit fit);
+const char *health_obstacle_cause(struct plan_obstacle o);
 /* Returns the obstacle's remedy, and the ways around the volume's class that would help. */
 struct advice health_obstacle_remedy(struct plan_obstacle o);
 const char *health_pause_text(enum plan_pause heal_pause);

@@ -45,12 +45,30 @@ static const char *advice_for_class(struct plan_obstacle o)
         [PLAN_CLASS_STOPS_DRAIN] =
             " Or move the whole volume with `qbd volume set NAME class CLASS`.",
         [PLAN_CLASS_AWAITS_COPY] =
-            " A replica that is on another class meanwhile then moves by itself."};
+            " A replica that is on another class meanwhile then moves by itself. If you have "
+            "changed the class of its disk, change it back, or give the other disks and the volume "
+            "the new class too.",
+        [PLAN_CLASS_IS_GONE] = ""};
     return texts[o.class_part];
+}
+
+const char *health_obstacle_cause(struct plan_obstacle o)
+{
+    return o.class_part == PLAN_CLASS_IS_GONE ? "no working disk has the volume's class"
+                                              : health_obstacle_text(o.fit).cause;
 }
 
 struct advice health_obstacle_remedy(struct plan_obstacle o)
 {
+    if (o.class_part == PLAN_CLASS_IS_GONE)
+        return advice_format(
+            "If the class was renamed, run `qbd volume set NAME class CLASS` with the new name. "
+            "Otherwise add disks of the class that `qbd volume show NAME` names.");
+    if (o.class_part == PLAN_CLASS_AWAITS_COPY && o.fit < FIT_SAME_RACK)
+        return advice_format(
+            "Add a disk of the volume's class on a host that has no replica on that class.%s",
+            advice_for_class(o));
+
     bool names_class = o.class_part == PLAN_CLASS_NONE || o.fit == FIT_OTHER_CLASS;
     return advice_format("%s%s%s", health_obstacle_text(o.fit).remedy,
                          names_class ? "" : " A new disk must have the volume's class.",
@@ -73,6 +91,9 @@ static struct advice describe_obstacle(const struct health_input *in, struct pla
     if (disk && (o.fit != FIT_DOWN || strcmp(disk->host, host) != 0))
         return advice_format("they need %s, but %s. %s", disk->name,
                              health_obstacle_text(o.fit).cause, health_obstacle_remedy(o).s);
+
+    if (o.class_part == PLAN_CLASS_IS_GONE)
+        return advice_format("%s. %s", health_obstacle_cause(o), health_obstacle_remedy(o).s);
 
     const char *of_class = o.class_part == PLAN_CLASS_NONE ? "" : " of their class";
     const char *cause = o.class_part == PLAN_CLASS_STOPS_HEALING

@@ -264,14 +264,14 @@ static const char *advice_for_leader(const struct inventory *inv)
 
 static void add_obstacle(const struct health_input *in, struct plan_obstacle o, struct problems *p)
 {
-    struct obstacle_text text = health_obstacle_text(o.fit);
+    const char *cause = health_obstacle_cause(o);
     if (o.fit < FIT_SAME_RACK || o.fit > FIT_NO_ROOM)
         problems_add(p, HEALTH_WARNING, "no_placement", "", health_obstacle_remedy(o).s,
-                     "a new replica is needed, but %s", text.cause);
+                     "a new replica is needed, but %s", cause);
     else
         problems_add(p, HEALTH_WARNING, "no_placement", in->inventory->disks.at[o.disk]->node.name,
                      health_obstacle_remedy(o).s, "this disk is needed for a new replica, but %s",
-                     text.cause);
+                     cause);
 }
 
 static void check_former_members(const struct health_input *in, struct problems *p)

@@ -15,6 +15,18 @@ bool classes_other_would_fit(const struct planner *p, const struct plan_group *g
     return false;
 }
 
+bool classes_own_is_gone(const struct planner *p, const struct plan_group *g)
+{
+    for (uint32_t disk = 0; disk < p->in->n_disks; disk++)
+        if (planner_is_up(p, disk) && place_suits_class(p, g->class_id, disk))
+            return false;
+
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if (place_is_stray(p, g, &g->voter[i]))
+            return true;
+    return false;
+}
+
 enum fit classes_choose_own(struct planner *p, struct search *s, struct plan_step *step)
 {
     if (!p->has_classes || !s->crosses_classes || s->for_witness)

@@ -746,6 +746,11 @@ static struct plan_obstacle explain_obstacle(const struct planner *p, const stru
     if (g->class_id == 0)
         return o;
 
+    if (o.fit < FIT_SAME_RACK && classes_own_is_gone(p, g)) {
+        o.class_part = PLAN_CLASS_IS_GONE;
+        return o;
+    }
+
     o.class_part = PLAN_CLASS_INNOCENT;
     if (lost != 0 || g->n_voters == 2) {
         if (!g->heals_on_any_class && classes_other_would_fit(p, g, lost))

@@ -175,6 +175,7 @@ enum plan_class_part {
     PLAN_CLASS_STOPS_HEALING,
     PLAN_CLASS_STOPS_DRAIN,
     PLAN_CLASS_AWAITS_COPY, /* A working copy is on another class. */
+    PLAN_CLASS_IS_GONE,     /* So it is, and no working disk has the group's class. */
 };
 
 /* The disk that comes closest to taking a member. */

@@ -236,6 +236,8 @@ enum fit place_choose(struct planner *p, struct search *s, struct plan_step *ste
 /* Returns true if a disk of another class could take the copy that the group lacks without these
  * voters. */
 bool classes_other_would_fit(const struct planner *p, const struct plan_group *g, unsigned without);
+/* Returns true if the group has a copy on another class, and no working disk has its own. */
+bool classes_own_is_gone(const struct planner *p, const struct plan_group *g);
 /* Like place_choose(), for a search that may cross classes. It tries only the disks that need no
  * crossing, and a failure changes nothing. */
 enum fit classes_choose_own(struct planner *p, struct search *s, struct plan_step *step);

@@ -377,4 +377,58 @@ TEST(further_replicas_wait_below_the_limit_for_healing)
         assert_in_range(json_count(ask("GET /v1/disks/d%u", i), "fill_percent"), 50, 90);
 }
 
+/* ---- renamed classes ---- */
+
+static void rename_fast_disks(const char *name)
+{
+    for (unsigned i = 1; i <= 3; i++)
+        ask("PATCH /v1/disks/d%u {'class':'%s'}", i, name);
+}
+
+TEST(the_default_class_follows_a_rename)
+{
+    add_hard_disks();
+    ask("DELETE " VOLUME "?now", create("a", ""));
+    ask("DELETE " VOLUME "?now", db);
+    pass_s(10);
+    rename_fast_disks("fast");
+    assert_string_equal(default_class(), "fast");
+
+    ask("PATCH /v1/settings {'default-class':'fast'}");
+    rename_fast_disks("flash");
+    assert_string_equal(default_class(), "flash");
+    expect_disks(create("b", ""), "d1 d2 d3");
+}
+
+TEST(a_volume_that_names_the_old_class_gets_the_new_one)
+{
+    add_hard_disks();
+    uint64_t a = create("a", "");
+    ask("PATCH /v1/disks/d1 {'class':'fast'}");
+    expect_problem("no_placement", "", "change it back");
+    ask("PATCH /v1/disks/d1 {'class':'nvme'}");
+    expect_healthy();
+
+    rename_fast_disks("fast");
+    expect_problem("no_placement", "", "If the class was renamed");
+    ask("PATCH " VOLUME " {'class':'fast'}", a);
+    expect_healthy();
+    expect_disks(a, "d1 d2 d3");
+}
+
+TEST(the_old_class_of_a_volume_stops_its_healing)
+{
+    add_hard_disks();
+    uint64_t a = create("a", "");
+    ask("DELETE " VOLUME "?now", db);
+    rename_fast_disks("fast");
+    power_off("d3");
+    expect_problem("disk_down", "d3", "If the class was renamed");
+
+    ask("PATCH " VOLUME " {'class':'fast'}", a);
+    add_disk_of_class("h3", "fast", RIG_DISK_BYTES);
+    rebuild("d3");
+    expect_disks(a, "d1 d2 d7");
+}
+
 EACH_TEST(WITH(setup, rig_teardown));
