@@ -40,14 +40,15 @@ static const char *advice_for_class(struct plan_obstacle o)
         [PLAN_CLASS_NONE] = "",
         [PLAN_CLASS_INNOCENT] = "",
         [PLAN_CLASS_STOPS_HEALING] =
-            " Or run `qbd volume set NAME heal-on-any-class on`, so that only the lost replica "
-            "uses another class until its own has room.",
+            (" Or run `qbd volume set NAME heal-on-any-class on`, so that only the lost replica "
+             "uses another class until its own has room."),
         [PLAN_CLASS_STOPS_DRAIN] =
             " Or move the whole volume with `qbd volume set NAME class CLASS`.",
         [PLAN_CLASS_AWAITS_COPY] =
-            " A replica that is on another class meanwhile then moves by itself. If you have "
-            "changed the class of its disk, change it back, or give the other disks and the volume "
-            "the new class too.",
+            (" A replica that is on another class meanwhile then moves by itself. If you have "
+             "changed the class of its disk, change it back, or give the other disks and the "
+             "volume "
+             "the new class too."),
         [PLAN_CLASS_IS_GONE] = ""};
     return texts[o.class_part];
 }
