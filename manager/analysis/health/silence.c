@@ -47,8 +47,7 @@ static const char *advice_for_class(struct plan_obstacle o)
         [PLAN_CLASS_AWAITS_COPY] =
             (" A replica that is on another class meanwhile then moves by itself. If you have "
              "changed the class of its disk, change it back, or give the other disks and the "
-             "volume "
-             "the new class too."),
+             "volume the new class too."),
         [PLAN_CLASS_IS_GONE] = ""};
     return texts[o.class_part];
 }
