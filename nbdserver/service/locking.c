@@ -220,6 +220,11 @@ bool locking_admit(struct admission *a, struct export_answer *ret)
         return true;
     }
 
+    /* A holder that was replaced has an old serial, with which the client could never write. */
+    bool is_in_force = has_level(a->volume) && !(label_of(a->volume)->flags & LABEL_MULTI_WRITER);
+    if (is_in_force && !c->only_asks && !volume_has_lease(a->volume->volume))
+        return false;
+
     c->claim.serial = lock.serial;
     bool is_locked_out =
         writer_lock_is_held(&lock) && !writer_equal(&lock.writer, &c->claim.writer);

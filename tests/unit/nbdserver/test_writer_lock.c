@@ -113,6 +113,22 @@ TEST(a_connection_whose_standby_was_cut_off_meanwhile_never_writes)
     expect_bytes(keeper, 0, BLOCK_SIZE, 1);
 }
 
+TEST(a_holder_that_was_replaced_gives_no_client_its_old_serial)
+{
+    enter_from(A, "fe1", "db+ro");
+    cut("fe1", ALL_DISKS " fe2 fe3");
+    pass_s(5);
+    leave(write_from(A, "fe2", "db"));
+    pass_s(1);
+
+    use_machine(B);
+    struct nbd_client *c = dial("fe1", "db");
+    pass_s(1);
+    repair_network();
+    assert_true(is_admitted(c));
+    fill(c, 0, BLOCK_SIZE, 2);
+}
+
 TEST(machines_take_turns_without_a_pause)
 {
     static const char *const frontends[] = {"fe1", "fe2", "fe2", "fe3", "fe1", "fe1"};
