@@ -351,6 +351,8 @@ static void finish(struct managed *s)
         family_check_end(s);
     checks_audit(s->trial.checks);
     if (s->race) {
+        keepalive(s); /* The connections of a dead standby would still count for the lock. */
+        managed_wait(s, NULL, NS_PER_S);
         writers_check_end(s);
     } else if (s->has_lasting_faults && !s->cluster->broken) {
         lasting_play(s);

@@ -394,10 +394,13 @@ static void disturb_path(struct race *r)
         return;
 
     managed_tell(s, "the connections from %s to %s are disturbed", from, to);
-    if (chance(s, 2))
-        sim_hold(s->world, from, to, pick(s, 1, 4000) * NS_PER_MS);
-    else
+    if (chance(s, 2)) {
+        uint64_t delay_ns = pick(s, 1, 4000) * NS_PER_MS;
+        sim_hold(s->world, from, to, delay_ns);
+        s->delays_end_ns = max_u64(s->delays_end_ns, sim_now(s->world) + delay_ns);
+    } else {
         sim_reset(s->world, from, to);
+    }
 }
 
 static bool create_volume(struct race *r)
