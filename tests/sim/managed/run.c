@@ -350,7 +350,7 @@ static void finish(struct managed *s)
     if (s->family)
         family_check_end(s);
     checks_audit(s->trial.checks);
-    if (s->race) {
+    if (s->race && !s->cluster->broken) {
         keepalive(s); /* The connections of a dead standby would still count for the lock. */
         managed_wait(s, NULL, NS_PER_S);
         writers_check_end(s);

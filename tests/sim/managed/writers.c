@@ -424,9 +424,14 @@ void writers_play(struct managed *s)
     struct race *r = s->race = must_calloc(1, sizeof *r);
     r->sim = s;
     r->rng.state = sim_rand(s->world);
-    if (!create_volume(r)) {
-        managed_fail(s, "the volume of the writers cannot be created");
-        return;
+
+    /* A fault of a disk can make a creation fail. */
+    for (unsigned n_failures = 0; !create_volume(r); n_failures++) {
+        if (r->volume->group || n_failures == 3) {
+            managed_fail(s, "the volume of the writers cannot be created");
+            return;
+        }
+        managed_wait(s, NULL, 10 * NS_PER_S);
     }
 
     checks_models(s->trial.checks)->on_chosen = on_chosen;
