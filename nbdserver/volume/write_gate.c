@@ -43,8 +43,8 @@ static void refuse(struct volume *v, struct export_request *r, const struct writ
         return;
 
     v->write_gate.refused = *claim;
-    log_warning("volume %s: the writes of %s are refused, because another machine has had the "
-                "writer's lock while it was connected; see qbd volume show %s",
+    log_warning("volume %s: the writes of %s are refused, because it is barred, or another machine "
+                "has had the writer's lock while it was connected; see qbd volume show %s",
                 v->env.name, claim->writer.name, v->env.name);
 }
 

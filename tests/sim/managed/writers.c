@@ -29,8 +29,8 @@ struct visit {
     struct racer *machine;
     uint64_t began_ns;
     bool is_open, has_written;
-    bool may_be_refused; /* Since it began, the other has had the lock, or a lock was broken. */
-    bool is_outdated;    /* The same has happened since its handshake. */
+    bool may_be_refused; /* Since it began: a lock of the other, a broken lock or a bar. */
+    bool is_outdated;    /* One of the first two has happened since its handshake. */
     bool was_barred;     /* A label has barred its machine since it began. */
 };
 
@@ -142,8 +142,11 @@ static void follow_label(struct race *r, const struct label *label, uint64_t tic
     for_each_machine(m, r) {
         if (is_locked_out(m) || is_broken || has_new_token)
             outdate(m);
-        if (m->slot->visit && is_barred(m))
-            m->slot->visit->was_barred = true;
+
+        /* A forced detach bars its writer even if that has just released the lock. */
+        for_each_slot(c, m)
+            if (c->visit && is_barred(m))
+                c->visit->was_barred = c->visit->may_be_refused = true;
     }
 }
 
