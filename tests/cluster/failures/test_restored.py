@@ -27,10 +27,13 @@ def take_image(t, c):
 
 
 def restore(t, c):
-    """The WALs stay the same files, as after a rollback of the drive."""
+    """The WALs stay the same files and are not truncated, as after a rollback of the drive."""
     directory = os.path.join(c.dir, "data", DISK)
     for extents in glob.glob(f"{directory}/extents*"):
         shutil.rmtree(extents)
+    for wal in glob.glob(t.path("image/wal*")):
+        run(["dd", f"if={wal}", f"of={directory}/{os.path.basename(wal)}", "bs=1M", "conv=notrunc"])
+        os.remove(wal)
     run(["cp", "-r", "--sparse=always", t.path("image/."), directory])
     shutil.rmtree(t.path("image"))
 
