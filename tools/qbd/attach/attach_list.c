@@ -14,7 +14,7 @@
 #include "tools/device/link.h"
 #include "tools/device/mapping.h"
 #include "tools/device/stock.h"
-#include "tools/qbd/manage/output.h"
+#include "tools/lib/common/json_output.h"
 
 #define PROBE_MS 3000u /* For the tokens of all attachments together. */
 

@@ -98,7 +98,7 @@ static int drain_disk(struct invocation *in)
         return -1;
 
     progress_print_plan(progress);
-    output_warnings(in, progress);
+    output_warnings(in->name, progress);
     if (in->option[VERB_DRY_RUN])
         return end_dry_run();
     if (in->option[VERB_NO_WAIT])
@@ -189,7 +189,7 @@ static int rebuild(struct invocation *in)
         return -1;
 
     progress_print_plan(progress);
-    output_warnings(in, progress);
+    output_warnings(in->name, progress);
     if (in->option[VERB_DRY_RUN])
         return end_dry_run();
 

@@ -3,19 +3,9 @@
 #ifndef QBD_TOOLS_QBD_MANAGE_OUTPUT_H
 #define QBD_TOOLS_QBD_MANAGE_OUTPUT_H
 
-#include "base/util/units.h"
-#include "tools/lib/common/text_table.h"
+#include "tools/lib/common/json_output.h"
 #include "tools/qbd/manage/verb.h"
 
-/* A list of fields ends with a zeroed element. A key that ends in "_bytes" is shown as a size. */
-struct output_field {
-    const char *heading, *key;
-};
-
-void output_json(json_t *value);
-void output_table(json_t *rows, const struct column *columns);
-/* Prints one line for each field that has a value. */
-void output_fields(json_t *o, const struct output_field *fields);
 /* Returns a new array without the problems that have a `cause` in `problems`. Each cause gets them
  * in its member `effects`. */
 json_t *output_fold_problems(json_t *problems);
@@ -31,20 +21,6 @@ int output_list(struct invocation *in, const char *path, const struct column *co
 /* Prints a line, or the reply if --json was given. Returns 0, or -1 if `reply` is NULL. */
 int output_result(const struct invocation *in, json_t *reply, const char *fmt, ...)
     PRINTF_LIKE(3, 4);
-
-/* Prints the `warnings` of a reply on stderr. */
-void output_warnings(const struct invocation *in, json_t *reply);
-
-/* These two functions return a member of a reply. A missing one counts as "" or 0. */
-static inline const char *output_text(json_t *o, const char *key)
-{
-    return json_text_or(o, key, "");
-}
-
-static inline struct unit_text output_size(json_t *o, const char *key)
-{
-    return units_size((uint64_t)json_number_or(o, key, 0));
-}
 
 /* Returns a time in words, without rounding it, such as "one day" or "90 minutes". */
 struct unit_text output_duration(uint64_t ns);

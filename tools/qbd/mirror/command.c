@@ -575,6 +575,17 @@ static int demote(struct invocation *in)
     return order_all(in, chosen);
 }
 
+static int run_for_manager(struct invocation *in)
+{
+    const char *site = getenv("QBD_SITE");
+    if (!site)
+        return why_set(&in->why, "only the leading manager runs this command");
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
+        return -1;
+
+    return mirror_process_run(&in->cluster, in->argument[0], site, &in->why);
+}
+
 int command_mirror(int argc, char **argv)
 {
     static const struct verb verbs[] = {
@@ -601,7 +612,7 @@ int command_mirror(int argc, char **argv)
              "and makes that site the primary again."},
         {"remove", "LIST", "End a mirror at this site, and keep its volumes", remove_mirror,
          .options = {VERB_JSON, VERB_YES}},
-        {"run", "ID", "Run one round (the manager runs this)", .run = mirror_process_run,
+        {"run", "ID", "Run one round (the manager runs this)", .run = run_for_manager,
          .is_hidden = true},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);

@@ -4,7 +4,7 @@
 #include <unistd.h>
 
 #include "base/util/parse.h"
-#include "tools/qbd/manage/output.h"
+#include "tools/lib/common/json_output.h"
 #include "tools/qbd/support/bundle.h"
 #include "tools/qbd/support/doctor.h"
 

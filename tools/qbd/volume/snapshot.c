@@ -52,7 +52,7 @@ static int create_snapshot(struct invocation *in)
     if (!snapshots)
         return why_append(&in->why, "nothing was changed");
 
-    output_warnings(in, json_array_get(snapshots, 0));
+    output_warnings(in->name, json_array_get(snapshots, 0));
     json_t *frozen = json_object_get(json_array_get(snapshots, 0), "frozen"), *path;
     size_t i;
     json_array_foreach(in->option[VERB_JSON] ? NULL : frozen, i, path)

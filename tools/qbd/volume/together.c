@@ -153,7 +153,7 @@ static int create_clones(struct invocation *in, const struct volume_list *names,
                     "%s: warning: %s already exists; it matches the other clones only if no client "
                     "has written to it\n",
                     in->name, name);
-        output_warnings(in, clone);
+        output_warnings(in->name, clone);
         output_result(in, clone, "%s the volume %s as a clone of %s@%s",
                       is_new ? "created" : "kept", name, text_at(snapshots, i, "volume"),
                       text_at(snapshots, i, "name"));
@@ -177,7 +177,7 @@ static int clone_present_state(struct invocation *in, const struct volume_list *
     if (!snapshots)
         return why_append(&in->why, "no clone was created");
 
-    output_warnings(in, json_array_get(snapshots, 0));
+    output_warnings(in->name, json_array_get(snapshots, 0));
     if (create_clones(in, names, snapshots, properties) < 0)
         return why_append(&in->why,
                           "repeat the command with %s@%s, and then delete those snapshots",

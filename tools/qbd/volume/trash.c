@@ -137,7 +137,7 @@ static int delete_one(struct invocation *in, const char *name, json_t *volume)
                                                              : "");
 
     uint64_t keep_s = (uint64_t)json_number_or(reply, "trash_seconds", 0);
-    output_warnings(in, reply);
+    output_warnings(in->name, reply);
     if (keep_s > 0)
         return output_result(in, reply,
                              "deleted the volume %s; within %s, qbd volume undelete %s%s brings it "

@@ -55,7 +55,7 @@ static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
         volume =
             reduction_call(in, NULL, "PATCH", json_incref(change), "/v1/volumes/%s", id_of(volume));
     json_decref(change);
-    output_warnings(in, volume);
+    output_warnings(in->name, volume);
     return volume;
 }
 
@@ -82,7 +82,7 @@ static int create_volume(struct invocation *in)
                        "or use that volume; nothing was changed",
                        name);
 
-    output_warnings(in, volume);
+    output_warnings(in->name, volume);
     const char *code = verb_property_text(in, "erasure");
     if (code)
         return output_result(in, volume, "created the volume %s: %s, with the erasure code %s",
@@ -466,7 +466,7 @@ static int try_resize(struct invocation *in)
     json_t *change =
         json_pack("{s:I, s:b}", "size_bytes", (json_int_t)bytes, "shrink", bytes < old);
     volume = verb_call_if(in, basis, "PATCH", change, "/v1/volumes/%s", id_of(volume));
-    output_warnings(in, volume);
+    output_warnings(in->name, volume);
 
     /* Repeating a relative size could grow the volume twice, so the advice has the absolute one. */
     if (!volume && verb_outcome_is_unknown(in))
@@ -585,7 +585,7 @@ static int move_volume(struct invocation *in)
     json_t *progress =
         verb_call(in, "POST", json_pack("{s:s, s:s*}", "from", from, "to", in->option[VERB_TO]),
                   "/v1/volumes/%s/move", id_of(volume));
-    output_warnings(in, progress);
+    output_warnings(in->name, progress);
 
     if (in->option[VERB_NO_WAIT])
         return output_result(in, progress, "the manager is moving %s off %s", name, from);
@@ -621,7 +621,7 @@ static int import_volume(struct invocation *in)
     image_close(&image);
     json_array_append_new(in->replies, volume);
 
-    output_warnings(in, volume);
+    output_warnings(in->name, volume);
     return output_result(
         in, volume, "imported the %s image as the volume %s: %s, with sectors of %" PRId64 " bytes",
         image.format, in->argument[1], output_size(volume, "size_bytes").s,
@@ -632,7 +632,15 @@ static int export_volume(struct invocation *in)
 {
     struct snapshot_name name = snapshot_or_volume_argument(in, in->argument[0]);
     struct image image = begin_transfer(in, in->argument[1]);
-    int err = transfer_export(in, &name, &image);
+    json_t *found = name.snapshot[0] ? snapshot_get(in, &name, false)
+                                     : verb_find_volume(in, name.volume, false);
+    int err = -1;
+    if (found && name.snapshot[0])
+        err = transfer_export_snapshot(&in->cluster, found, in->argument[0], &image, &in->why);
+    else if (found)
+        err = transfer_export_volume(&in->cluster, found, !in->option[VERB_NO_FREEZE], &image,
+                                     &in->why);
+
     if (!err && image.temporary[0]) /* Otherwise the standard output may have the data. */
         printf("exported %s to %s: %s, in the format %s\n", in->argument[0], image.name,
                units_size(image.size_bytes).s, image.format);
@@ -664,7 +672,7 @@ static json_t *clone_present(struct invocation *in, json_t *origin)
         return NULL;
 
     json_array_append_new(in->replies, snapshot);
-    output_warnings(in, snapshot);
+    output_warnings(in->name, snapshot);
     json_t *clone = clone_snapshot(in, origin, name);
 
     /* The caller needs the status of the request for the clone, which the request for the deletion
@@ -706,7 +714,7 @@ static int clone_volume(struct invocation *in)
                        "name, or use that volume; nothing was changed",
                        name);
 
-    output_warnings(in, clone);
+    output_warnings(in->name, clone);
     return output_result(in, clone, "created the volume %s as a clone of %s", name,
                          in->argument[0]);
 }

@@ -24,7 +24,7 @@
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot_use.h"
 #include "tools/lib/transfer/host_lock.h"
-#include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/backup/engine/snapshot.h"
 
 #define PARENTS_TRIED 4u
 #define SEQUENCE_STEP 1000u

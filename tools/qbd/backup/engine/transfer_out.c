@@ -11,10 +11,13 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/engine/copy.h"
+#include "tools/lib/common/json_output.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot_use.h"
 #include "tools/lib/transfer/host_lock.h"
-#include "tools/qbd/manage/output.h"
+#include "tools/qbd/backup/engine/snapshot.h"
+
+#define COMMAND "qbd volume export"
 
 struct exporting {
     struct export_spec spec;
@@ -77,28 +80,28 @@ static int copy_all(void *user, uint64_t index, unsigned thread, struct why *why
     return image_finish(x->image, why);
 }
 
-static int export_snapshot(struct invocation *in, json_t *snapshot, struct image *im)
+int transfer_export_snapshot(struct cluster_handle *c, json_t *snapshot, const char *title,
+                             struct image *im, struct why *why)
 {
     struct exporting x = {
-        .spec = {.cluster = &in->cluster,
-                 .size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0)},
+        .spec = {.cluster = c, .size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0)},
         .link.spec = &x.spec,
         .image = im};
-    TEXT_SET(x.spec.title, in->argument[0]);
+    TEXT_SET(x.spec.title, title);
     TEXT_SET(x.spec.volume, json_text_or(snapshot, "volume", ""));
     TEXT_SET(x.spec.volume_id, json_text_or(snapshot, "volume_id", ""));
 
-    cluster_admit_self(&in->cluster, strtoull(x.spec.volume_id, NULL, 10));
+    cluster_admit_self(c, strtoull(x.spec.volume_id, NULL, 10));
     if (!hex_parse(json_text_or(snapshot, "id", ""), &x.spec.snapshot_id,
                    sizeof x.spec.snapshot_id))
-        return why_set(&in->why, "the manager's reply is not valid");
+        return why_set(why, "the manager's reply is not valid");
 
-    if (image_create(im, x.spec.size_bytes, &in->why) < 0)
+    if (image_create(im, x.spec.size_bytes, why) < 0)
         return -1;
 
     x.data = must_realloc(NULL, PACK_BYTES);
     task_expect("exported", x.spec.size_bytes);
-    int err = task_run(1, copy_all, &x, &in->why);
+    int err = task_run(1, copy_all, &x, why);
 
     export_close(&x.link);
     free(x.data);
@@ -113,51 +116,39 @@ static bool drop_snapshot(struct cluster_handle *c, const char *volume_id, const
     return c->api.status == 200 || c->api.status == 404;
 }
 
-/* Exports the present contents of a volume through a temporary snapshot. */
-static int export_present(struct invocation *in, const char *volume_id, struct image *im)
+int transfer_export_volume(struct cluster_handle *c, json_t *volume, bool freeze, struct image *im,
+                           struct why *why)
 {
-    struct cluster_handle *c = &in->cluster;
+    const char *volume_id = json_text(volume, "id"), *title = json_text(volume, "name");
     struct digest host = digest_sha256(c->host, strlen(c->host));
     char name[NAME_MAX_BYTES];
     struct uuid id;
-    struct why why;
+    struct why left;
 
     snprintf(name, sizeof name, SNAPSHOT_EXPORT_PREFIX "%.8s", HEX(host).s);
     FILE_FD lock = host_lock_take(c->tls, "%s@%s", volume_id, name);
     if (lock < 0 && errno != EWOULDBLOCK)
-        return why_set(&in->why, "cannot take a lock: %s", strerror(errno));
+        return why_set(why, "cannot take a lock: %s", strerror(errno));
     if (lock < 0)
         return why_set(
-            &in->why,
-            "another export of %s is running on this host; wait for it, or export a snapshot",
-            in->argument[0]);
+            why, "another export of %s is running on this host; wait for it, or export a snapshot",
+            title);
 
     /* The name depends only on this host, so this deletes the snapshot of a killed export. */
-    drop_snapshot(c, volume_id, name, &why);
+    drop_snapshot(c, volume_id, name, &left);
 
     command_random_uuid(&id);
-    json_auto_t *snapshot =
-        snapshot_take(c, volume_id, name, &id, !in->option[VERB_NO_FREEZE], &in->why);
-    output_warnings(in, snapshot);
+    json_auto_t *snapshot = snapshot_take(c, volume_id, name, &id, freeze, why);
+    output_warnings(COMMAND, snapshot);
 
     struct snapshot_use *use = snapshot_use_begin(c, volume_id, &id);
-    int err = snapshot ? export_snapshot(in, snapshot, im) : -1;
+    int err = snapshot ? transfer_export_snapshot(c, snapshot, title, im, why) : -1;
     snapshot_use_end(use);
 
     /* After a lost reply, the snapshot may exist too. */
-    if ((snapshot || verb_outcome_is_unknown(in)) && !drop_snapshot(c, volume_id, name, &why))
-        fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
-                name, why.text);
+    if ((snapshot || strcmp(c->api.code, "outcome_unknown") == 0) &&
+        !drop_snapshot(c, volume_id, name, &left))
+        fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", COMMAND, title, name,
+                left.text);
     return err;
-}
-
-int transfer_export(struct invocation *in, const struct snapshot_name *name, struct image *im)
-{
-    json_t *found = name->snapshot[0] ? snapshot_get(in, name, false)
-                                      : verb_find_volume(in, name->volume, false);
-    if (!found)
-        return -1;
-
-    return name->snapshot[0] ? export_snapshot(in, found, im)
-                             : export_present(in, json_text_or(found, "id", ""), im);
 }

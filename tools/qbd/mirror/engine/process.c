@@ -113,36 +113,30 @@ static json_t *look_up_names(struct mirror_io *io, bool is_patient)
     return answers;
 }
 
-int mirror_process_run(struct invocation *in)
+int mirror_process_run(struct cluster_handle *c, const char *id, const char *site, struct why *why)
 {
     struct process p = {{call, ask, write_batch, work, sleep_ms, name_cache_import, look_up_names},
                         .lock = PTHREAD_MUTEX_INITIALIZER,
-                        .spec = {.cluster = &in->cluster, .writes = true},
+                        .spec = {.cluster = c, .writes = true},
                         .link.spec = &p.spec};
-    struct why site;
+    struct why words;
     struct node n;
-    const char *variable = getenv("QBD_SITE");
 
-    if (!variable)
-        return why_set(&in->why, "only the leading manager runs this command");
-    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
-        return -1;
-
-    why_set(&site, "%s", variable);
-    char *addresses = site.text, *token = strsep(&addresses, " ");
+    why_set(&words, "%s", site);
+    char *addresses = words.text, *token = strsep(&addresses, " ");
 
     /* The leader has started this process, so the manager on this host is asked first. */
-    for (uint32_t cursor = 0; book_next(in->cluster.book, ROLE_MANAGER, &cursor, &n);)
-        if (strcmp(n.host, in->cluster.host) == 0)
-            TEXT_SET(in->cluster.api.manager, n.client_address);
+    for (uint32_t cursor = 0; book_next(c->book, ROLE_MANAGER, &cursor, &n);)
+        if (strcmp(n.host, c->host) == 0)
+            TEXT_SET(c->api.manager, n.client_address);
 
     for (unsigned i = 0; i < TASK_THREADS; i++) {
-        p.api[i] = in->cluster.api;
+        p.api[i] = c->api;
         p.api[i].pool = curl_multi_init();
-        (void)!site_open(&p.site[i], token, addresses, &in->why); /* An order may need no site. */
+        (void)!site_open(&p.site[i], token, addresses, why); /* An order may need no site. */
     }
 
-    int err = mirror_run(&p.io, in->argument[0], &in->why);
+    int err = mirror_run(&p.io, id, why);
 
     for (unsigned i = 0; i < TASK_THREADS; i++) {
         curl_multi_cleanup(p.api[i].pool);

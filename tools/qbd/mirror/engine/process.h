@@ -3,10 +3,11 @@
 #ifndef QBD_TOOLS_QBD_MIRROR_ENGINE_PROCESS_H
 #define QBD_TOOLS_QBD_MIRROR_ENGINE_PROCESS_H
 
-#include "tools/qbd/manage/verb.h"
+#include "tools/lib/admin/cluster.h"
 
-/* The verb `qbd mirror run ID`. The variable QBD_SITE has the site's token, a space and its
- * address. Both may be empty. */
-int mirror_process_run(struct invocation *in);
+/* Carries out the run with this id. `site` has the other site's token, a space and its addresses.
+ * Both may be empty. Returns 0 or -1. */
+MUST_USE int mirror_process_run(struct cluster_handle *c, const char *id, const char *site,
+                                struct why *why);
 
 #endif
