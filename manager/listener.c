@@ -9,7 +9,7 @@
 #include "base/util/must.h"
 #include "manager/control/control.h"
 #include "manager/routes/routes.h"
-#include "manager/analysis/inventory/reach.h"
+#include "manager/inventory/reach.h"
 
 #define CALLERS_MAX 8192u
 

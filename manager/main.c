@@ -13,7 +13,7 @@
 #include "manager/manager.h"
 #include "manager/http/page.h"
 #include "manager/http/server.h"
-#include "manager/schedule/process.h"
+#include "manager/jobs/process.h"
 
 struct daemon {
     struct daemon_options common;

@@ -10,7 +10,7 @@
 #include "base/io/io.h"
 #include "base/tls/pki.h"
 #include "manager/control/leader.h"
-#include "manager/analysis/plan/plan.h"
+#include "manager/plan/plan.h"
 
 struct launcher;
 

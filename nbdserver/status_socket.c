@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See status_socket.h. tools/qbd/host/disruption.c is the other side. */
+/* See status_socket.h. tools/host/disruption.c is the other side. */
 #include "nbdserver/status_socket.h"
 
 #include <stdio.h>

@@ -114,7 +114,7 @@ struct daemon_status {
     struct local_client *local_writers, *local_readers;
     size_t n_local_writers, n_local_readers;
 
-    /* Only for a manager (manager/analysis/inventory/reach.h): */
+    /* Only for a manager (manager/inventory/reach.h): */
     bool leads, can_lead;
     const char *leader;    /* The manager that it takes for the leader, or NULL. */
     int64_t book_digest;   /* JSON has only signed numbers. */

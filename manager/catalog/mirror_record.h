@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The record of a mirror (docs/internals/mirror.md). Each of the two sites has its own. A run gets
- * a copy of it as JSON (tools/qbd/mirror/engine/run.c). */
+ * a copy of it as JSON (tools/mirror/run.c). */
 #ifndef QBD_MANAGER_CATALOG_MIRROR_RECORD_H
 #define QBD_MANAGER_CATALOG_MIRROR_RECORD_H
 

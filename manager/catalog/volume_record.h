@@ -5,7 +5,7 @@
 
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
-#include "manager/analysis/health/problems.h"
+#include "manager/health/problems.h"
 
 #define VOLUME_KIND "volume"
 

@@ -29,8 +29,8 @@
 #include "manager/catalog/record.h"
 #include "manager/catalog/settings_record.h"
 #include "manager/catalog/volume_record.h"
-#include "manager/analysis/health/health.h"
-#include "manager/analysis/inventory/collector.h"
+#include "manager/health/health.h"
+#include "manager/inventory/collector.h"
 #include "manager/control/leader.h"
 #include "base/util/why.h"
 

@@ -8,7 +8,7 @@
 
 #include "manager/control/rules.h"
 #include "manager/control/control.h"
-#include "manager/analysis/inventory/reach.h"
+#include "manager/inventory/reach.h"
 #include "nbdserver/volume/volume.h"
 
 #define CATALOG_RETAIN_BYTES (4u << 20)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Applies the rules of manager/analysis/plan/space.h to the trash and to snapshots. It decides
+/* Applies the rules of manager/plan/space.h to the trash and to snapshots. It decides
  * which volume must leave the trash before its time (docs/internals/cluster.md#the-trash), and
  * changes nothing.
  *

@@ -6,7 +6,7 @@
 #ifndef QBD_MANAGER_HISTORY_LOAD_H
 #define QBD_MANAGER_HISTORY_LOAD_H
 
-#include "manager/analysis/inventory/inventory.h"
+#include "manager/inventory/inventory.h"
 
 #define LOAD_INTERVAL_S 2u
 #define LOAD_SAMPLES 300u

@@ -10,7 +10,7 @@
 #include "base/api/mirror_batch.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "manager/schedule/turns.h"
+#include "manager/mirror/turns.h"
 
 static_assert((size_t)TURNS_PER_SITE * BATCHES_PER_TURN * BATCH_BUFFER_BYTES <=
                   QUOTA_REPLY_MAX_BYTES / 2,

@@ -4,7 +4,7 @@
 
 #include "base/rpc/book_json.h"
 #include "manager/routes/routes.h"
-#include "manager/analysis/inventory/reach.h"
+#include "manager/inventory/reach.h"
 
 void route_get_book(struct api_request *rq)
 {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes with which an operator pairs sites, and adds, switches and removes mirrors. They only
- * change records. The next run does the work (manager/schedule/mirrors.h). */
+ * change records. The next run does the work (manager/mirror/mirrors.h). */
 #include "base/api/property.h"
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"

@@ -2,7 +2,7 @@
 /* Finds the route of a request, and checks the caller's role and the query. */
 #include "manager/routes/routes.h"
 #include "manager/schedule/restore_job.h"
-#include "manager/analysis/inventory/reach.h"
+#include "manager/inventory/reach.h"
 
 /* A restore job adds these to each of its requests. See restore_jobs_admit(). */
 #define RESTORE_PARAMETERS "restore_run checkpoint"

@@ -7,9 +7,9 @@
 #include "base/api/join_token.h"
 #include "manager/catalog/token_record.h"
 #include "manager/control/rules.h"
-#include "manager/routes/proposal.h"
+#include "manager/watch/proposal.h"
 #include "manager/routes/router.h"
-#include "manager/schedule/mirrors.h"
+#include "manager/mirror/mirrors.h"
 #include "manager/watch/watch.h"
 
 #include <route_handlers.h> /* manager/generate_routes declares one for each operation. */

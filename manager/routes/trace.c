@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The route that shows where a volume's writes spend their time. It asks the holder and the
- * members for their status twice, and manager/analysis/metrics/trace.h compares the two passes. */
-#include "manager/analysis/metrics/trace.h"
+ * members for their status twice, and manager/metrics/trace.h compares the two passes. */
+#include "manager/metrics/trace.h"
 #include "manager/routes/routes.h"
 
 #define SECONDS_DEFAULT 2u

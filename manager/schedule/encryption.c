@@ -2,7 +2,7 @@
 /* See encryption.h. */
 #include "manager/schedule/encryption.h"
 
-#include "manager/schedule/launcher.h"
+#include "manager/jobs/launcher.h"
 #include "manager/schedule/template.h"
 
 /* Returns true if a schedule or a template already uses the target without a key. */

@@ -14,7 +14,7 @@
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "manager/catalog/record.h"
-#include "manager/schedule/backup_job.h"
+#include "manager/jobs/backup_job.h"
 
 #define RETRY_MAX_S 900u
 #define LATE_S 300u /* A schedule is overdue when its snapshot is this late. */

@@ -9,7 +9,7 @@
 
 #include "manager/api/request.h"
 #include "manager/catalog/record.h"
-#include "manager/schedule/backup_job.h"
+#include "manager/jobs/backup_job.h"
 #include "manager/schedule/schedule.h"
 
 /* This many runs are under way at most, and this many begin in one tick. */

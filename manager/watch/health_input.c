@@ -8,7 +8,7 @@
 #include "base/util/units.h"
 #include "manager/control/evidence.h"
 #include "manager/control/control.h"
-#include "manager/schedule/mirrors.h"
+#include "manager/mirror/mirrors.h"
 #include "manager/schedule/scheduler.h"
 #include "manager/watch/watch.h"
 

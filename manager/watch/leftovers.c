@@ -25,7 +25,7 @@
 #define FIRST_SCAN_NS (60 * NS_PER_S)
 
 #define HOST_PREFIX "host:"
-#define HOST_HASH_OFFSET 8u /* See union own_id in tools/qbd/backup/engine/create.c. */
+#define HOST_HASH_OFFSET 8u /* See union own_id in tools/backup/create.c. */
 
 struct scan {
     struct manager *manager;

@@ -14,7 +14,7 @@
 #include "manager/history/capacity.h"
 #include "manager/history/conditions.h"
 #include "manager/history/load.h"
-#include "manager/analysis/inventory/reach.h"
+#include "manager/inventory/reach.h"
 #include "manager/watch/watch.h"
 
 /* Some problems, such as a failed schedule, do not change the inventory's version. */

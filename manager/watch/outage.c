@@ -10,7 +10,7 @@
 #include "base/util/must.h"
 #include "manager/catalog/watch_record.h"
 #include "manager/history/conditions.h"
-#include "manager/analysis/inventory/reach.h"
+#include "manager/inventory/reach.h"
 #include "manager/watch/watch.h"
 
 #define ACCOUNT_KEPT_NS (20 * NS_PER_S) /* After a manager has begun to lead. */

@@ -8,7 +8,7 @@
 
 /* ---- health_input.c ---- */
 
-/* The input of manager/analysis/health/health.h. It borrows from the manager, so it is valid only
+/* The input of manager/health/health.h. It borrows from the manager, so it is valid only
  * until the caller returns to the reactor's loop. */
 struct overview {
     struct health_input in;

@@ -4,7 +4,7 @@
 
 #include "base/api/join_token.h"
 #include "tests/failures/table.h"
-#include "tools/qbd/mirror/engine/run.h"
+#include "tools/mirror/run.h"
 
 static json_t *call_here(struct mirror_io *io, unsigned thread, const char *method,
                          const char *path, json_t *body, struct why *why)

@@ -3,7 +3,7 @@
  * the encryption, so that no damage makes an encrypted target look like a plain one. */
 #include "base/util/json.h"
 #include "tests/fuzz/fuzz.h"
-#include "tools/qbd/backup/engine/repo.h"
+#include "tools/backup/repo.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

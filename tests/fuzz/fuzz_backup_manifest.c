@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The manifest of a backup. An accepted one is equal after it is written and read again. */
 #include "tests/fuzz/fuzz.h"
-#include "tools/qbd/backup/engine/manifest.h"
+#include "tools/backup/manifest.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

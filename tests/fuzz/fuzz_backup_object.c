@@ -2,7 +2,7 @@
 /* A stored object of a backup, with and without encryption. The corpus has both forms of one
  * content. No input may give any other content under its name. */
 #include "tests/fuzz/fuzz.h"
-#include "tools/qbd/backup/engine/seal.h"
+#include "tools/backup/seal.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

@@ -5,7 +5,7 @@
 
 #include "base/util/json.h"
 #include "tests/fuzz/fuzz.h"
-#include "tools/qbd/support/redact.h"
+#include "tools/host/support/redact.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

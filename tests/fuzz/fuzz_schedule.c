@@ -2,7 +2,7 @@
 /* A JSON object as a schedule's record, as a request for a schedule, and as a request for a backup
  * job. An accepted schedule fits into its record, and no text of a job becomes an option. */
 #include "manager/catalog/record.h"
-#include "manager/schedule/backup_job.h"
+#include "manager/jobs/backup_job.h"
 #include "manager/schedule/schedule.h"
 #include "tests/fuzz/fuzz.h"
 

@@ -4,7 +4,7 @@
 #ifndef QBD_TESTS_PLAN_MODEL_H
 #define QBD_TESTS_PLAN_MODEL_H
 
-#include "manager/analysis/plan/plan.h"
+#include "manager/plan/plan.h"
 
 #define GIB (UINT64_C(1) << 30)
 #define TIB (UINT64_C(1) << 40)

@@ -84,8 +84,10 @@ target_sources(test_reader PRIVATE ${CMAKE_SOURCE_DIR}/tools/nbdkit/scratch.c
   ${CMAKE_SOURCE_DIR}/tools/nbdkit/reader.c ${CMAKE_SOURCE_DIR}/tools/nbdkit/cache.c)
 unit_tests(tools csi_format USES qbd_csi_node)
 
-unit_tests(manager/analysis collector USES qbd_analysis qbd_sim)
-unit_tests(manager/analysis health health_witness inventory metrics USES health_rig)
+unit_tests(manager/inventory collector USES qbd_analysis qbd_sim)
+unit_tests(manager/inventory inventory USES health_rig)
+unit_tests(manager/health health* USES health_rig)
+unit_tests(manager/metrics metrics USES health_rig)
 target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
 
 unit_tests(manager/catalog catalog records USES catalog_rig)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See device_service.h. tools/qbd/devices/devices.c is the service. */
+/* See device_service.h. tools/host/devices/devices.c is the service. */
 #include "tools/device/device_service.h"
 
 #include <errno.h>

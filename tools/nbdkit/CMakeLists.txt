@@ -14,8 +14,8 @@ set(shared
   tools/lib/transfer/digest tools/lib/transfer/region tools/lib/transfer/s3_xml
   tools/lib/transfer/target_dir tools/lib/transfer/target_s3 tools/lib/transfer/target_timeout
   tools/lib/transfer/s3_request tools/lib/transfer/task
-  tools/qbd/backup/engine/manifest tools/qbd/backup/engine/ranges tools/qbd/backup/engine/repo
-  tools/qbd/backup/engine/seal)
+  tools/backup/manifest tools/lib/transfer/ranges tools/backup/repo
+  tools/backup/seal)
 list(TRANSFORM shared REPLACE "(.+)" "${CMAKE_SOURCE_DIR}/\\1.c")
 add_library(nbdkit-qbd-plugin MODULE plugin.c scratch.c reader.c cache.c ${shared})
 target_link_libraries(nbdkit-qbd-plugin PRIVATE PkgConfig::NBDKIT PkgConfig::OPENSSL

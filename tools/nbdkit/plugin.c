@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 #include "tools/nbdkit/scratch.h"
-#include "tools/qbd/backup/engine/open.h"
+#include "tools/backup/open.h"
 
 /* Before version 1.34, nbdkit aborts if a client hangs up while several threads answer it. That
  * would end the backup for all other clients, so each connection then gets only one thread. */

@@ -8,7 +8,7 @@
 #define QBD_TOOLS_NBDKIT_READER_H
 
 #include "tools/nbdkit/cache.h"
-#include "tools/qbd/backup/engine/repo.h"
+#include "tools/backup/repo.h"
 
 /* Incremental backups scatter the blocks of a region over all its packs, and at least half of each
  * pack is in use. With this size, a sequential reader therefore fetches each pack once. */

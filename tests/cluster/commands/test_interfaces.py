@@ -439,7 +439,7 @@ def outputs(t, description, a):
 def metrics(page):
     """Some metrics exist only during a fault, a resync or a scrub, and are listed without labels.
 
-    unit/manager/analysis/test_metrics shows that a page can have all metrics of the reference.
+    unit/manager/metrics/test_metrics shows that a page can have all metrics of the reference.
     """
     reference = (SOURCE / "docs/reference/metrics.md").read_text()
     types = dict(re.findall(r"(?m)^\| `(qbd_\w+)` \| (\w+)", reference))

@@ -14,8 +14,8 @@
 #include "base/util/text.h"
 #include "manager/manager.h"
 #include "manager/routes/router.h"
-#include "manager/analysis/health/health.h"
-#include "manager/analysis/inventory/collector.h"
+#include "manager/health/health.h"
+#include "manager/inventory/collector.h"
 #include "nbdserver/service/sockets.h"
 #include "tests/lib/manager/rig_internal.h"
 

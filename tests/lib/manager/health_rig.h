@@ -8,8 +8,8 @@
 #include <stdlib.h>
 
 #include "base/util/json.h"
-#include "manager/analysis/health/health.h"
-#include "manager/analysis/inventory/update.h"
+#include "manager/health/health.h"
+#include "manager/inventory/update.h"
 
 #include "tests/lib/test.h"
 

@@ -11,8 +11,8 @@
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/api/request.h"
-#include "manager/schedule/launcher.h"
-#include "tools/qbd/mirror/engine/run.h"
+#include "manager/jobs/launcher.h"
+#include "tools/mirror/run.h"
 
 #define CELL_BYTES (512 * SIM_KIB)
 #define WAIT_S 200u

@@ -10,7 +10,7 @@
 #include "base/util/text.h"
 #include "tools/lib/transfer/export.h"
 #include "tools/lib/transfer/task.h"
-#include "tools/qbd/backup/engine/snapshot.h"
+#include "tools/backup/snapshot.h"
 
 /* Declares fake_NAME(), which the linker's --wrap puts in place of NAME(). */
 #define WRAP(name) __typeof__(name) fake_##name __asm__("__wrap_" #name)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status checker: `qbd status` must agree with what the clients experience
- * (manager/analysis/health/health.h).
+ * (manager/health/health.h).
  *
  * In every run: if requests have waited or failed for more than 10 s, the status says so. It also
  * shows an error if no front end has served for that long, and any daemon can know of the outage.

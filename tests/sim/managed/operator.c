@@ -8,7 +8,7 @@
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 #include "manager/routes/router.h"
-#include "manager/analysis/health/health_internal.h"
+#include "manager/health/health_internal.h"
 #include "tests/sim/managed/managed.h"
 
 #define NAMES 4u /* There are few names, so that they collide and are used again. */

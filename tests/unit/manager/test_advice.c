@@ -14,7 +14,7 @@
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
 #include "manager/catalog/record.h"
-#include "manager/schedule/launcher.h"
+#include "manager/jobs/launcher.h"
 #include "replica/store/store_internal.h"
 
 static struct sim_dir *dir_of(const char *disk)

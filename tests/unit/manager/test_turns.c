@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* How the runs of many mirrors share the link to a site. */
 #include "base/util/text.h"
-#include "manager/schedule/turns.h"
+#include "manager/mirror/turns.h"
 #include "tests/lib/test.h"
 
 #define RUNS 40u

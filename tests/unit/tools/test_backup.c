@@ -13,10 +13,10 @@
 
 #include "base/util/bits.h"
 #include "tests/lib/test.h"
-#include "tools/qbd/backup/engine/lock.h"
+#include "tools/backup/lock.h"
 #include "tools/lib/transfer/s3_xml.h"
 #include "tools/lib/transfer/task.h"
-#include "tools/qbd/backup/engine/prune.h"
+#include "tools/backup/prune.h"
 
 #define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})
 

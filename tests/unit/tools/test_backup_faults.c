@@ -8,8 +8,8 @@
 #include "tests/lib/test.h"
 #include "tests/lib/tools/backup_world.h"
 #include "tools/lib/admin/cluster.h"
-#include "tools/qbd/backup/engine/lock.h"
-#include "tools/qbd/backup/engine/damage_scan.h"
+#include "tools/backup/lock.h"
+#include "tools/backup/damage_scan.h"
 
 #define KEEP 2u
 #define REQUIRE(condition) require(condition, #condition, __LINE__)

@@ -10,7 +10,7 @@
 #include "base/util/text.h"
 #include "tests/lib/test.h"
 #include "tools/lib/admin/cluster.h"
-#include "tools/qbd/setup/credentials.h"
+#include "tools/host/setup/credentials.h"
 
 #define MANAGERS 3
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tells drives from their copies, with records in a private database of udev. package/drives has
  * the real udev and the boots. */
-#include "tools/qbd/setup/drive_link.h"
+#include "tools/host/setup/drive_link.h"
 
 #include <sched.h>
 #include <sys/mount.h>
@@ -10,7 +10,7 @@
 
 #include "base/rpc/findings.h"
 #include "tests/lib/test.h"
-#include "tools/qbd/setup/drive_mount.h"
+#include "tools/host/setup/drive_mount.h"
 
 #define SKIPPED 77
 #define UUID "01234567-89ab-cdef-0123-456789abcdef"

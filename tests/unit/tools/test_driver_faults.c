@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The faults of the nbd driver that qbd doctor names for the kernels of distributions. */
-#include "tools/qbd/support/driver_faults.h"
+#include "tools/host/support/driver_faults.h"
 
 #include <stdio.h>
 #include <string.h>

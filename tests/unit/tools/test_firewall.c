@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Reads the listings of firewalls. package/firewalls has the real programs. */
-#include "tools/qbd/setup/firewall.h"
+#include "tools/host/setup/firewall.h"
 
 #include "tests/lib/test.h"
 

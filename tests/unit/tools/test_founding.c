@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The storage pods' choice of their cluster, for every combination of the reports of five nodes. */
 #include "tests/lib/test.h"
-#include "tools/qbd/pod/founding.h"
+#include "tools/host/pod/founding.h"
 
 #define CLUSTER_A "aaaaaaaa-0000-0000-0000-000000000000"
 #define CLUSTER_B "bbbbbbbb-0000-0000-0000-000000000000"

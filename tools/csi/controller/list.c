@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "base/proto/disk_class.h"
-#include "manager/analysis/health/health.h"
+#include "manager/health/health.h"
 #include "tools/csi/controller/controller.h"
 #include "tools/csi/controller/share.h"
 

@@ -4,8 +4,8 @@
 #define QBD_TOOLS_LIB_ADMIN_CLUSTER_SCAN_H
 
 #include "base/util/why.h"
-#include "manager/analysis/health/health.h"
-#include "manager/analysis/inventory/collector.h"
+#include "manager/health/health.h"
+#include "manager/inventory/collector.h"
 
 struct cluster_scan {
     struct inventory *inventory;

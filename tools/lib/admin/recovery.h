@@ -5,7 +5,7 @@
 #define QBD_TOOLS_LIB_ADMIN_RECOVERY_H
 
 #include "base/util/why.h"
-#include "manager/analysis/inventory/inventory.h"
+#include "manager/inventory/inventory.h"
 
 #define RECOVERY_RETIRED_MAX 32u
 

@@ -5,7 +5,7 @@
 #define QBD_TOOLS_LIB_ADMIN_RECOVERY_PARTS_H
 
 #include "base/proto/layout.h"
-#include "manager/analysis/inventory/inventory.h"
+#include "manager/inventory/inventory.h"
 
 /* Returns the lead group's membership, with all spans that hold data. If no disk has the lead
  * group, it derives one without members from the further groups. Some group of the volume must be

@@ -6,8 +6,8 @@
 #include "base/util/text.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/backup/command_internal.h"
-#include "tools/qbd/backup/engine/known_targets.h"
-#include "tools/qbd/backup/engine/prune.h"
+#include "tools/backup/known_targets.h"
+#include "tools/backup/prune.h"
 
 /* The pattern is the id of a backup, or [CLUSTER/]VOLUME[@SNAPSHOT]. NULL matches every backup. */
 static bool matches(const struct backup *b, const char *pattern)

@@ -4,8 +4,8 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_COMMAND_INTERNAL_H
 #define QBD_TOOLS_QBD_BACKUP_COMMAND_INTERNAL_H
 
-#include "tools/qbd/backup/engine/backup.h"
-#include "tools/qbd/backup/engine/damage_scan.h"
+#include "tools/backup/backup.h"
+#include "tools/backup/damage_scan.h"
 #include "tools/qbd/manage/verb.h"
 
 /* The state of a verb whose first argument is the target, and whose second one chooses backups. */

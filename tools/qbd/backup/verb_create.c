@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup create. */
 #include "tools/qbd/backup/command_internal.h"
-#include "tools/qbd/backup/engine/known_targets.h"
+#include "tools/backup/known_targets.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/volume_list.h"
 

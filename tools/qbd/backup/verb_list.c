@@ -3,7 +3,7 @@
 #include <stdlib.h>
 
 #include "tools/qbd/backup/command_internal.h"
-#include "tools/qbd/backup/engine/known_targets.h"
+#include "tools/backup/known_targets.h"
 #include "tools/qbd/manage/output.h"
 
 #define PROBLEMS_SHOWN 20u

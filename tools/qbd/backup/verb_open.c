@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup open. */
 #include "tools/qbd/backup/command_internal.h"
-#include "tools/qbd/backup/engine/open.h"
+#include "tools/backup/open.h"
 #include "tools/qbd/manage/output.h"
 
 /* Returns the newest chosen backup that can be read, or NULL. All must be of one volume. */

@@ -4,8 +4,8 @@
 
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
-#include "tools/qbd/backup/engine/lock.h"
-#include "tools/qbd/backup/engine/prune.h"
+#include "tools/backup/lock.h"
+#include "tools/backup/prune.h"
 #include "tools/qbd/manage/output.h"
 
 #define ALL_OBJECTS_MAX (2 * REPO_OBJECTS_MAX) /* Of all lineages together. */

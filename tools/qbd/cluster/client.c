@@ -9,7 +9,7 @@
 #include "base/util/parse.h"
 #include "tools/qbd/cluster/client_unit.h"
 #include "tools/qbd/manage/output.h"
-#include "tools/qbd/setup/host.h"
+#include "tools/host/setup/host.h"
 
 /* Reads the client's key from `dir`, or creates it. A new key is saved before the cluster records
  * it, so that the command can be repeated. */

@@ -7,7 +7,7 @@
 #include "base/api/resync_rate.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
-#include "tools/qbd/host/command.h"
+#include "tools/host/command.h"
 
 static void print_setting(const char *key, const char *value)
 {

@@ -5,7 +5,7 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/reduction.h"
-#include "tools/qbd/host/command.h"
+#include "tools/host/command.h"
 
 static int list_disks(struct invocation *in)
 {

@@ -3,8 +3,8 @@
 #include "base/api/join_token.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
-#include "tools/qbd/host/command.h"
-#include "tools/qbd/host/disruption.h"
+#include "tools/host/command.h"
+#include "tools/host/disruption.h"
 
 /* The API's role "manager" does not say what the host stores, so the text for users adds that. */
 static void explain_role(const struct invocation *in, json_t *host)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd status prints the health of the cluster (docs/guide/monitoring.md). */
-#include "manager/analysis/health/health.h"
+#include "manager/health/health.h"
 #include "tools/lib/admin/report.h"
 #include "tools/lib/common/process.h"
 #include "tools/qbd/manage/output.h"

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd trace shows where writes spend their time, and which replica slows them down.
- * It asks the daemons itself, and manager/analysis/metrics/trace.h computes the report. */
+ * It asks the daemons itself, and manager/metrics/trace.h computes the report. */
 #include "base/util/json.h"
 #include "base/util/units.h"
-#include "manager/analysis/metrics/trace.h"
+#include "manager/metrics/trace.h"
 #include "tools/lib/admin/cluster.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/text_table.h"

@@ -18,8 +18,8 @@
 #define QBD_TOOLS_QBD_LOCAL_DIR_H
 
 #include "tools/lib/admin/cluster.h"
-#include "tools/qbd/setup/nodes.h"
-#include "tools/qbd/setup/service.h"
+#include "tools/host/setup/nodes.h"
+#include "tools/host/setup/service.h"
 
 #define LOCAL_REPLICAS_MAX 64u
 #define LOCAL_FRONTENDS_MAX 16u
@@ -134,7 +134,7 @@ MUST_USE int local_kill(const struct local_dir *d, const struct local_component 
  * member of the first volume. */
 json_t *local_ask(const struct local_dir *d, const struct local_component *c, struct why *why);
 
-/* ---- starting components with tools/qbd/setup/ (launch.c) ---- */
+/* ---- starting components with tools/host/setup/ (launch.c) ---- */
 
 /* Issues the certificates that are missing or old. */
 MUST_USE int local_ensure_credentials(const struct local_dir *d, struct why *why);

@@ -9,8 +9,8 @@
 #include "base/util/json.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/setup/address.h"
-#include "tools/qbd/setup/credentials.h"
+#include "tools/host/setup/address.h"
+#include "tools/host/setup/credentials.h"
 
 #define ASK_INTERVAL_MS 50
 #define STORAGE_TLS "pki/storage"

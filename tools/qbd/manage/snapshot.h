@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_MANAGE_SNAPSHOT_H
 #define QBD_TOOLS_QBD_MANAGE_SNAPSHOT_H
 
-#include "tools/qbd/backup/engine/snapshot.h"
+#include "tools/backup/snapshot.h"
 #include "tools/qbd/manage/verb.h"
 
 struct snapshot_name {

@@ -5,14 +5,14 @@
 
 #include "base/input/secret.h"
 #include "base/util/parse.h"
-#include "manager/analysis/plan/space.h"
+#include "manager/plan/space.h"
 #include "tools/lib/common/meter.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/manage/volume_list.h"
-#include "tools/qbd/mirror/engine/process.h"
-#include "tools/qbd/mirror/engine/site.h"
+#include "tools/mirror/process.h"
+#include "tools/mirror/site.h"
 
 #define POLL_MS 200u
 

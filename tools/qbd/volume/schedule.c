@@ -7,8 +7,8 @@
 #include <unistd.h>
 
 #include "base/util/parse.h"
-#include "tools/qbd/backup/engine/known_targets.h"
-#include "tools/qbd/backup/engine/new_target.h"
+#include "tools/backup/known_targets.h"
+#include "tools/backup/new_target.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/manage/volume_list.h"

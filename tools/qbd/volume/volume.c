@@ -9,7 +9,7 @@
 #include "base/util/parse.h"
 #include "tools/lib/admin/report.h"
 #include "tools/lib/transfer/task.h"
-#include "tools/qbd/backup/engine/transfer.h"
+#include "tools/backup/transfer.h"
 #include "tools/device/attachment.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"

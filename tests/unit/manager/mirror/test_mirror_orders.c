@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Promotions and demotions of a mirror (docs/internals/mirror.md). */
 #include "base/proto/nbd.h"
-#include "manager/schedule/mirrors.h"
+#include "manager/mirror/mirrors.h"
 #include "tests/lib/manager/mirror_steps.h"
 
 EACH_TEST(WITH(mirror_setup, mirror_teardown));

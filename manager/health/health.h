@@ -1,0 +1,225 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The health of a cluster, as pure functions of its inventory (docs/reference/health.md).
+ *
+ * The manager's API, `qbd status` and the metrics all show these results. Call
+ * collector_refresh(COLLECT_HEALTH) first, so that they describe the present. The caller owns every
+ * JSON value that is returned. The simulator checks two statements:
+ * - If clients' requests have waited or failed for more than 10 s, a problem names the cause.
+ * - If a volume's `may_fail` is N, it goes on serving when any N of its disks fail. */
+#ifndef QBD_MANAGER_HEALTH_HEALTH_H
+#define QBD_MANAGER_HEALTH_HEALTH_H
+
+#include "base/proto/table.h"
+#include "manager/health/disk_judgment.h"
+#include "manager/health/host_record.h"
+#include "manager/health/problems.h"
+
+/* A live volume of the catalog that no disk reports. */
+struct health_missing {
+    uint64_t id;
+    const char *name;
+};
+
+/* A group that has no legal place for a member. The groups of a volume are adjacent. */
+struct health_unplaced {
+    uint64_t id;
+    struct plan_obstacle obstacle; /* Its disk is an index into inventory.disks. */
+};
+
+/* A former member that stays on its disk. The members of a volume are adjacent. */
+struct health_former {
+    uint64_t volume;
+    const char *volume_name, *disk;
+    const char *obstacle; /* A phrase that says why, or NULL for writes that a recovery has lost. */
+};
+
+enum leftover_kind {
+    LEFTOVER_SNAPSHOT,
+    LEFTOVER_JOIN,
+    LEFTOVER_MAINTENANCE,
+    LEFTOVER_RESTART,
+    LEFTOVER_DRAFT
+};
+
+struct health_input {
+    const struct inventory *inventory;
+    uint64_t now_ns;
+    uint64_t wall_clock_s; /* Since 1970. */
+    bool in_pods;          /* The Helm chart runs the daemons, so the advice names pods. */
+
+    /* The remaining fields are optional. They are zero if no manager leads. */
+    const char *leader;              /* The name of the leading manager. */
+    const struct health_disk *disks; /* One for each of inventory->disks. */
+    char default_class[DISK_CLASS_BYTES];
+    const char *restarting; /* The host that has the turn to restart its daemons. */
+    uint64_t heal_after_ns, leading_since_ns;
+    const struct plan_outlook *outlooks; /* One for each disk. NULL if no disk needs healing. */
+    enum plan_pause heal_pause;
+    const struct health_unplaced *unplaced;
+    uint32_t n_unplaced;
+    const struct health_missing *missing;
+    uint32_t n_missing;
+    const struct health_former *kept;
+    uint32_t n_kept;
+    uint32_t n_verifying; /* The former members that only wait for a verification. */
+    uint32_t n_orphans, n_orphan_pins;
+    json_t *mirrors;         /* An array of Mirror (openapi.json). */
+    json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
+    uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
+    json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
+    json_t *late_hosts;      /* The names of the storage hosts that may lack a removal. */
+    json_t *host_records;    /* A host -> its record, for host_record_decode(). */
+    /* The operations that commands have begun and not ended. Each has `kind` (enum leftover_kind),
+     * `subject`, `owner`, `age_s` and `deadline_s`, which is the age from which it is a problem. */
+    json_t *leftovers;
+    /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
+     * an orphan. */
+    bool (*is_hidden)(void *user, const struct inventory_group *g);
+    /* Sets *ret to the last known table of a group, and returns true if that table is current. */
+    bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
+    /* Returns the fraction of a volume's snapshot bytes that only clones in the trash keep. */
+    double (*trash_share)(void *user, uint64_t group);
+    /* Returns why the rewrite of a group has stalled, or NULL if it has not. */
+    const char *(*rewrite_obstacle)(void *user, uint64_t group);
+    /* Returns the member `trash` of a VOLUME (openapi.json). */
+    json_t *(*trash_entry)(void *user, const struct inventory_group *g);
+    /* Returns the `locality_state` of a VOLUME that lacks a local copy, or NULL if it is unknown.
+     */
+    const char *(*locality_state)(void *user, uint64_t group);
+    /* Adds the members `effective_class` and `heal_on_any_class` to a VOLUME. */
+    void (*add_class)(void *user, uint64_t group, json_t *volume);
+    /* Returns the member `last_backup` of a VOLUME. */
+    json_t *(*last_backup)(void *user, uint64_t group);
+    void *user;
+};
+
+struct host_name {
+    char s[NAME_MAX_BYTES];
+};
+/* Returns the host that uses a volume, or "" if there is none or several. `lead` may be NULL. */
+struct host_name health_user_host(const struct inventory *inv, const struct inventory_group *lead);
+
+/* Returns a ROLLBACK (openapi.json), or JSON null if the label records none. */
+json_t *health_rollback(const struct label *label);
+/* Returns true if the volume has the property multi-writer, or its holder is about to set it. */
+bool health_needs_multi_writer(const struct inventory *inv, const struct inventory_group *lead);
+
+/* Returns the status: `health`, `problems`, `notes`, counts, capacity, rates and progress. Its size
+ * does not depend on the number of volumes. */
+json_t *health_status(const struct health_input *in);
+
+/* Describes a volume. With `detailed`, the result also has `members` and `problems`. */
+json_t *health_volume(const struct health_input *in, const struct inventory_group *g,
+                      bool detailed);
+/* Returns an array with a PART (openapi.json) for each group that the lead group lists. */
+json_t *health_parts(const struct health_input *in, const struct inventory_group *lead);
+json_t *health_missing_volume(const struct health_missing *volume);
+json_t *health_disk(const struct health_input *in, const struct inventory_node *disk);
+/* Returns NULL if the book has no such host. */
+json_t *health_host(const struct health_input *in, const char *host);
+
+/* The volumes that meet all conditions. An empty text, 0 and false select all. */
+struct volume_selection {
+    const char *search; /* A part of the name, in any case. */
+    const char *health; /* "healthy", "degraded" or "unavailable". */
+    const char *disk;   /* The name of a disk with a voter or a learner. */
+    uint64_t base;      /* The id of the volume from which it was cloned. */
+    bool resyncing;
+    bool hidden; /* Also selects the deleted volumes that still exist. */
+    bool trash;  /* Selects only the volumes in the trash. */
+    bool detailed;
+    const char *sort;       /* NULL, or see health_can_sort(). A leading "-" reverses the order. */
+    uint64_t offset, limit; /* The part of the list to return. */
+};
+
+/* Accepts "", "name", "health", "size_bytes", "used_bytes", "snapshots", "iops", "throughput" and
+ * the members of a LOAD (openapi.json). */
+bool health_can_sort(const char *key);
+enum health_level health_volume_level(const struct health_input *in,
+                                      const struct inventory_group *g);
+const char *health_volume_level_name(enum health_level level);
+
+/* These functions return arrays that are sorted by name. They leave out removed nodes, the
+ * catalog, and groups that are hidden or not live. */
+json_t *health_volumes(const struct health_input *in, const struct volume_selection *s,
+                       uint32_t *ret_total);
+json_t *health_disks(const struct health_input *in);
+json_t *health_hosts(const struct health_input *in);
+/* Returns true if the client host with this entry of the book may manage volumes. The host's record
+ * names the entry, so the right ends with the key. */
+bool health_key_manages_volumes(const struct host_record *host, const struct node *key);
+
+/* Says whether every volume and the catalog keep a majority without this host and those under
+ * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,
+ * `volume_count`, and some of those volumes' names in `volumes`. It also describes the host's
+ * clients (openapi.json). They do not affect `ok`, because they may never disconnect. */
+json_t *health_ok_to_stop(const struct health_input *in, const char *host);
+
+/* The clients that may get I/O errors when a front end stops, as two arrays of texts. */
+struct health_clients {
+    json_t *warnings; /* Sentences about all of them, with advice. */
+    json_t *writers;  /* Phrases that name those that can write. */
+};
+/* Adds the remote and the local clients in a front end's status. */
+void health_name_clients(const struct daemon_status *s, struct health_clients *all);
+void health_name_local_client(const struct local_client *c, struct health_clients *all);
+/* Adds a client. `who` names it, and `when` follows the words "gets I/O errors" in its warning. */
+void health_name_client(const char *volume, bool writes, const char *who, const char *when,
+                        struct health_clients *all);
+
+/* Returns true if half of the managers that a client host has last reported still exist, not
+ * counting that of the host `without`. It is also true if the host's record has no such report. */
+bool health_knows_managers(const struct book *book, const struct host_record *host,
+                           const char *without);
+/* Returns true if no daemon of a storage host is known to run. */
+bool health_host_is_down(const struct health_input *in, const char *host);
+/* Returns what the host of a silent disk reports about its drive, or NULL. The text lives as long
+ * as the input. */
+const char *health_drive_fault(const struct health_input *in, const struct inventory_node *disk);
+/* E15: a coded group drops a lost disk before it has a successor. Returns the lost disk that has
+ * probably left such a vacancy in this group, or NULL. */
+const struct inventory_node *health_vacated_disk(const struct health_input *in,
+                                                 const struct membership *m);
+/* Returns a string that names another host whose turn to stop excludes this host, or NULL. */
+json_t *health_turn_obstacle(const struct health_input *in, const char *host);
+/* Returns true if another host is restarting. */
+bool health_awaits_turn(const struct health_input *in, const char *host);
+/* Returns a string that names a daemon of the host that is not up, or counts its members that are
+ * catching up. Returns NULL if there is neither. Lost disks do not count, nor do those in `down`,
+ * which is a list of names with commas. */
+json_t *health_host_lag(const struct health_input *in, const char *host, const char *down);
+/* Returns only the problems that warn of a cluster that fills up. It checks no volume's health. */
+json_t *health_space_warnings(const struct health_input *in);
+
+/* Returns how much data the volume with this label could hold if all disks were empty. */
+uint64_t health_volume_capacity_bytes(const struct health_input *in, const struct label *label);
+/* Returns how much further data fits on the disks with the layout and the class of this label. */
+uint64_t health_volume_free_bytes(const struct health_input *in, const struct label *label);
+/* Returns how much data fits if each replica needs its own failure domain. `rooms` maps the name of
+ * each domain to its free bytes. */
+uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas);
+struct plan_shard health_shard_space(const struct inventory_node *disk,
+                                     const struct inventory_shard *shard);
+/* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */
+double health_shard_fill_percent(const struct inventory_node *disk,
+                                 const struct inventory_shard *shard);
+/* Returns true if the shard is full because of its region table. */
+bool health_shard_lacks_rows(const struct shard_summary *s);
+/* Returns the fill of the disk's fullest shard. */
+double health_disk_fill_percent(const struct inventory_node *disk);
+/* Returns true if the disk takes only witnesses and the catalog, so it has no room for data. */
+bool health_is_witness_disk(const struct health_input *in, const struct inventory_node *disk);
+/* Returns the time until a disk is full on which witnesses stand in for copies, but at most a year.
+ * Returns -1 if none does, or if the growth is not measured yet. */
+double health_witness_full_in_s(const struct inventory_node *disk);
+/* Sorts an array of objects by their names, and returns it. */
+json_t *health_sort(json_t *array);
+
+/* Returns the metrics in the text format of Prometheus. The caller frees the text. Call
+ * collector_refresh(COLLECT_METRICS) first. */
+char *metrics_describe(const struct health_input *in);
+
+/* Returns the first step for a daemon that does not answer. */
+struct advice health_advice_to_check(const struct node *daemon);
+
+#endif

@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See new_target.h. */
+#include "tools/backup/new_target.h"
+
+#include <libgen.h>
+#include <libmount.h>
+#include <stdlib.h>
+
+#include "base/daemon/checks.h"
+#include "base/input/secret.h"
+#include "tools/backup/known_targets.h"
+#include "tools/host/setup/data_dir.h"
+
+int new_target_check_name(const char *path, struct why *why)
+{
+    if (target_looks_remote(path))
+        return why_set(why,
+                       "\"%.200s\" looks like the address of a server, but a target is a directory "
+                       "or s3://BUCKET/PREFIX; mount the share and name its directory, or begin a "
+                       "local directory of this name with ./",
+                       path);
+
+    /* Only the last part of the path is created, so a mistake in the others shows by itself. */
+    char copy[PATH_MAX];
+    snprintf(copy, sizeof copy, "%s", path);
+    const char *name = basename(copy);
+    if (secret_flaw(name, strlen(name)) || name[0] == ' ' || name[strlen(name) - 1] == ' ')
+        return why_set(why,
+                       "the new target \"%.200s\" begins or ends with a space or an invisible "
+                       "character; remove that",
+                       path);
+    return 0;
+}
+
+/* Returns true if the resolved path is on the root file system or in an emptyDir of this pod. */
+static bool is_in_pod_storage(const char *path)
+{
+    struct libmnt_table *mounts = mnt_new_table_from_file("/proc/self/mountinfo");
+    struct mount_facts facts;
+    check_mount(path, &facts);
+
+    struct libmnt_fs *mount = mnt_table_find_target(mounts, facts.point, MNT_ITER_BACKWARD);
+    const char *source = mount ? mnt_fs_get_root(mount) : NULL;
+    bool is_empty_dir = source && strstr(source, "/kubernetes.io~empty-dir/");
+    mnt_unref_table(mounts);
+    return is_empty_dir || strcmp(facts.point, "/") == 0;
+}
+
+static int check_outlives_pod(const char *path, struct why *why)
+{
+    bool is_pod = getenv("KUBERNETES_SERVICE_HOST");
+    if (!is_pod || check_volatile_is_allowed() ||
+        !(is_in_pod_storage(path) || check_volatile(path)))
+        return 0;
+    return why_set(why,
+                   "%s is on a file system of this pod, so its backups would vanish with the pod; "
+                   "use s3://BUCKET/PREFIX, or a share that is mounted in the pod",
+                   path);
+}
+
+/* A share that is not mounted leaves an empty directory. A bucket that somebody has emptied must
+ * not look healthy either, while its old versions expire. */
+static int check_never_used(struct cluster_handle *c, const char *target, bool was_used,
+                            struct why *why)
+{
+    json_auto_t *targets = known_targets_list(c, why);
+    bool may_not_ask = !targets && strcmp(c->api.code, "forbidden") == 0; /* On a client host. */
+    if (!targets && !may_not_ask)
+        return -1;
+
+    if (!was_used && !known_targets_find(targets, target))
+        return 0;
+    return why_set(why,
+                   "%s has no backups, although this cluster has made some there; %s, or start the "
+                   "target anew with qbd backup create --force",
+                   target,
+                   target_is_s3(target) ? "check the server and who has deleted them"
+                                        : "mount its file system");
+}
+
+static int check_encryption_is_chosen(const struct backup_request *rq, struct why *why)
+{
+    /* The manager has asked for the choice when the schedule was set. A schedule of an earlier
+     * version counts as having chosen no encryption. */
+    if (rq->no_encryption || rq->is_scheduled)
+        return 0;
+    return why_set(why,
+                   "%s is a new target, so choose whether it is encrypted: give a key with "
+                   "--key-file, or add --no-encryption",
+                   rq->target);
+}
+
+static int check_directory(const char *target, struct why *why)
+{
+    struct target_name path = known_targets_name(target);
+    if (new_target_check_name(target, why) < 0 || data_dir_check_mounted(path.s, why) < 0)
+        return -1;
+    return check_outlives_pod(path.s, why);
+}
+
+int new_target_check(struct cluster_handle *c, const struct backup_request *rq,
+                     struct new_target facts, struct why *why)
+{
+    bool is_s3 = target_is_s3(rq->target);
+    if (!is_s3 && check_directory(rq->target, why) < 0)
+        return -1;
+    if (!rq->starts_anew && check_never_used(c, rq->target, facts.was_used, why) < 0)
+        return -1;
+    return is_s3 && !facts.has_key ? check_encryption_is_chosen(rq, why) : 0;
+}

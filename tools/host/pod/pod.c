@@ -1,0 +1,97 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See pod.h. */
+#include <stdlib.h>
+
+#include "base/util/uuid.h"
+#include "tools/host/pod/pod_internal.h"
+
+int pod_open(struct pod *p, struct why *why)
+{
+    p->name = getenv("QBD_POD");
+    p->uid = getenv("QBD_POD_UID");
+    p->node = getenv(NODE_VARIABLE);
+    if (!p->name || !p->uid || !p->node)
+        return why_set(why,
+                       "--kubernetes needs the variables QBD_POD, QBD_POD_UID and " NODE_VARIABLE
+                       ", which the Helm chart sets");
+    return kube_open(&p->kube, why);
+}
+
+/* Writes the leader and its pod into the ConfigMap. The command that opens the web page finds the
+ * pod there, and the other pods see there that the leader has a pod. */
+static int record_leader(struct pod *p, json_t *map, const char *manager, struct why *why)
+{
+    if (json_text_is(map, "leader-pod", p->name) && json_text_is(map, "leader", manager))
+        return 0;
+
+    json_t *patch = json_pack("{s{ss ss}}", "data", "leader-pod", p->name, "leader", manager);
+    json_auto_t *reply =
+        kube_call(&p->kube, "PATCH", patch, why, MAP_PATH, p->kube.namespace, CLUSTER_MAP);
+    return reply ? 0 : -1;
+}
+
+int pod_maintain(struct pod *p, const struct host *h, struct why *why)
+{
+    bool has_failed = guard_keep(p, why) < 0;
+
+    /* If the ConfigMap was lost, this reports the running cluster again. */
+    char cluster[37];
+    json_auto_t *map = NULL;
+    if (agreement_seek(p, uuid_format(&h->cluster, cluster), &map, why) != AGREEMENT_REACHED)
+        return -1;
+    if (!json_text_is(map, "cluster", cluster))
+        return why_set(why,
+                       "this host runs in the cluster %s, but the storage nodes have chosen %s",
+                       cluster, json_text(map, "cluster"));
+
+    char own_manager[2 * NAME_MAX_BYTES];
+    snprintf(own_manager, sizeof own_manager, "%s-manager", h->name);
+    json_auto_t *catalog = host_call(h, "GET", "/v1/catalog", NULL, &(struct why){0});
+    const char *leader = json_text(catalog, "leader");
+
+    if (strcmp(leader, own_manager) == 0) {
+        has_failed |= record_leader(p, map, leader, why) < 0;
+        has_failed |= guard_update_budget(p, h, why) < 0;
+        has_failed |= secrets_publish(p, h, why) < 0;
+        return has_failed ? -1 : 0;
+    }
+
+    /* Another leader may change the driver's password, so this pod sets it again if it leads. */
+    p->password[0] = '\0';
+
+    /* Only the pod of the leader updates the budget. Without one, no drain may be allowed. */
+    if (!leader[0] || !json_text_is(map, "leader", leader))
+        has_failed |= guard_forbid_evictions(p, why) < 0;
+    return has_failed ? -1 : 0;
+}
+
+/* An uninstallation also deletes the pod's service account and its rights. */
+static bool is_deleted(const struct kube *k, json_t *object)
+{
+    return kube_is_terminating(object) || k->status == KUBE_NOT_FOUND ||
+           k->status == KUBE_UNAUTHORIZED || k->status == KUBE_FORBIDDEN;
+}
+
+bool pod_is_uninstalled(struct pod *p)
+{
+    struct kube *k = &p->kube;
+    struct why ignored;
+    json_auto_t *set =
+        kube_call(k, "GET", NULL, &ignored, DAEMON_SET_PATH, k->namespace, STORAGE_DAEMON_SET);
+    if (!set || is_deleted(k, set))
+        return is_deleted(k, set);
+
+    /* Kubernetes deletes the pods of a namespace before its other objects. */
+    json_auto_t *namespace =
+        kube_call(k, "GET", NULL, &ignored, "/api/v1/namespaces/%s", k->namespace);
+    return is_deleted(k, namespace);
+}
+
+int pod_abandon(struct pod *p, struct why *why)
+{
+    json_t *options =
+        json_pack("{si s{ss}}", "gracePeriodSeconds", 0, "preconditions", "uid", p->uid);
+    json_auto_t *reply =
+        kube_call(&p->kube, "DELETE", options, why, POD_PATH, p->kube.namespace, p->name);
+    return reply ? 0 : -1;
+}
