@@ -191,6 +191,15 @@ static const char *host_of(const struct api_request *rq)
     return rq->role == API_ANONYMOUS ? json_text(rq->body, "host") : rq->manager->self.host;
 }
 
+struct event audit_author(const struct api_request *rq)
+{
+    const char *user = rq->user_name[0] ? rq->user_name : rq->token;
+    return (struct event){.user = *user ? user : NULL,
+                          .host = *user ? NULL : host_of(rq),
+                          .by_client =
+                              rq->role == API_CLIENT || rq->role == API_CSI || rq->is_elevated};
+}
+
 static void record(const struct api_request *rq)
 {
     struct manager *m = rq->manager;
@@ -208,17 +217,13 @@ static void record(const struct api_request *rq)
         (json_flag(rq->body, "force") && !strstr(route->path, "/snapshots")))
         put(&message, " by force");
 
-    const char *user = rq->user_name[0] ? rq->user_name : rq->token;
     const char *id = rq->argument[0] ? rq->argument : json_text(rq->response.json, "id");
-    events_add(m->reactor, m->term.catalog,
-               &(struct event){.severity = in_doubt ? "warning" : "info",
-                               .code = route->event_code ? route->event_code : "order",
-                               .message = message.text,
-                               .user = *user ? user : NULL,
-                               .host = *user ? NULL : host_of(rq),
-                               .by_client =
-                                   rq->role == API_CLIENT || rq->role == API_CSI || rq->is_elevated,
-                               .volume_id = is_below(rq, "/v1/volumes") ? group_key_parse(id) : 0});
+    struct event event = audit_author(rq);
+    event.severity = in_doubt ? "warning" : "info";
+    event.code = route->event_code ? route->event_code : "order";
+    event.message = message.text;
+    event.volume_id = is_below(rq, "/v1/volumes") ? group_key_parse(id) : 0;
+    events_add(m->reactor, m->term.catalog, &event);
 }
 
 /* ---- replies ---- */

@@ -7,6 +7,7 @@
 #include "base/tls/pki.h"
 #include "manager/api/request.h"
 #include "manager/control/rules.h"
+#include "manager/history/events.h"
 
 /* ---- request.c ---- */
 
@@ -66,6 +67,8 @@ int expect_edit(struct change *c, struct membership *m);
 
 /* Notes the name of the request's subject, which the handler may change or delete. */
 void audit_begin(struct api_request *rq);
+/* Returns an event in which only the caller of the request is set. */
+struct event audit_author(const struct api_request *rq);
 /* Calls rq->done. For a command, it first records an event and waits until that is durable. */
 void audit_finish(struct api_request *rq);
 

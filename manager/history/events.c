@@ -11,7 +11,9 @@
 
 enum { AT_TIME, AT_SEVERITY, AT_CODE, AT_MESSAGE, AT_USER, AT_HOST, AT_VOLUME, AT_SEQUENCE };
 
-static const char *const kinds[] = {EVENTS_KIND, CLIENT_EVENTS_KIND, HEALTH_EVENTS_KIND};
+static const char *const kinds[] = {EVENTS_KIND, CLIENT_EVENTS_KIND, HEALTH_EVENTS_KIND,
+                                    SCHEDULE_EVENTS_KIND};
+#define GENERAL_KINDS 2u /* The kinds after these are listed only for a single volume. */
 
 /* Returns the highest first sequence number of any page that is below `before`, or 0. */
 static uint64_t page_before(const struct catalog *c, const char *kind, uint64_t before)
@@ -80,9 +82,10 @@ void events_add(struct reactor *r, struct catalog *c, const struct event *e)
 {
     char message[EVENT_MESSAGE_BYTES];
     const char *actor = e->user ? e->user : e->host;
-    const char *kind = e->by_client   ? CLIENT_EVENTS_KIND
-                       : e->is_health ? HEALTH_EVENTS_KIND
-                                      : EVENTS_KIND;
+    const char *kind = e->by_client     ? CLIENT_EVENTS_KIND
+                       : e->is_health   ? HEALTH_EVENTS_KIND
+                       : e->by_schedule ? SCHEDULE_EVENTS_KIND
+                                        : EVENTS_KIND;
 
     /* All kinds share one sequence of numbers. */
     uint64_t sequence = 0;
@@ -187,8 +190,7 @@ json_t *events_list(const struct catalog *c, const struct event_filter *filter)
 {
     json_t *found = json_array(), *lists[ARRAY_LEN(kinds)];
 
-    /* The last kind, the events of health, is listed only for a single volume. */
-    size_t n = ARRAY_LEN(kinds) - (filter->volume_id == 0);
+    size_t n = filter->volume_id ? ARRAY_LEN(kinds) : GENERAL_KINDS;
     for (size_t i = 0; i < n; i++)
         lists[i] = select_events(c, kinds[i], filter);
 

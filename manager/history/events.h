@@ -12,7 +12,9 @@
 
 #define EVENTS_KIND "events"
 #define CLIENT_EVENTS_KIND "client-events"
-#define HEALTH_EVENTS_KIND "health-events" /* They are listed only for their volume. */
+/* The events of these two kinds are listed only for their volume. */
+#define HEALTH_EVENTS_KIND "health-events"
+#define SCHEDULE_EVENTS_KIND "schedule-events"
 /* A page holds about 40 events. A further page replaces the oldest one of its kind. */
 #define EVENT_PAGES_MAX 256u
 #define EVENT_MESSAGE_BYTES 512u
@@ -26,6 +28,7 @@ struct event {
     uint64_t volume_id; /* 0 unless it concerns exactly one volume. */
     bool by_client;     /* It belongs to CLIENT_EVENTS_KIND. */
     bool is_health;     /* It belongs to HEALTH_EVENTS_KIND. */
+    bool by_schedule;   /* It belongs to SCHEDULE_EVENTS_KIND. */
 };
 
 /* Appends an event with the reactor's wall clock, and logs it. The event becomes durable like any

@@ -2,10 +2,9 @@
 /* See backup_job.h. A timer polls the children, and it runs only while a job needs it. */
 #include "manager/jobs/backup_job.h"
 
-#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 
-#include "base/log/log.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/catalog/record.h"
@@ -35,6 +34,12 @@ static void end_job(struct backup_jobs *jobs, struct backup_job *job, enum backu
     free(job->output);
     job->output = NULL;
 
+    if (job->is_recorded)
+        job_end(jobs->reactor, jobs->catalog, job->id.text,
+                state == BACKUP_DONE     ? JOB_DONE
+                : state == BACKUP_FAILED ? JOB_FAILED
+                                         : JOB_CANCELED,
+                state == BACKUP_DONE ? NULL : job->why.text, job->result);
     jobs->on_end(jobs->user);
 }
 
@@ -42,8 +47,6 @@ static void end_job(struct backup_jobs *jobs, struct backup_job *job, enum backu
 static void fail_job(struct backup_jobs *jobs, struct backup_job *job, struct why why)
 {
     why_set(&job->why, "on %s: %s", jobs->manager_name, why.text);
-    if (!(job->flags & BACKUP_SCHEDULED))
-        log_warning("backup job %s has failed: %s", job->id, why.text);
     end_job(jobs, job, BACKUP_FAILED);
 }
 
@@ -162,9 +165,13 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
 {
     struct why why = {"this manager cannot run programs"};
     struct backup_command command;
+    char run[sizeof "QBD_RESTORE_RUN=" + sizeof job->run + sizeof job->checkpoint];
+    snprintf(run, sizeof run, "QBD_RESTORE_RUN=%s %s", job->run.text, job->checkpoint);
+
     if (jobs->launcher && backup_request_check(job->request, &why) == 0) {
         backup_request_to_command(job->request, job->flags, &command);
-        command.launch.variable = job->run[0] ? job->variable : NULL;
+        if (json_text_is(job->request, "action", "restore"))
+            command.launch.variable = run;
         if (job->flags & BACKUP_SCHEDULED) /* The command then causes no event. */
             command.launch.variable = "QBD_BACKUP_SCHEDULED=1";
         job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);
@@ -177,7 +184,7 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
         fail_job(jobs, job, why);
 }
 
-/* Frees the ended jobs that were released, and one result beyond the limit. The list is in the
+/* Frees the ended jobs that were released, and one listing beyond the limit. The list is in the
  * order of creation, but the result that ended first must be freed first. */
 static void forget_ended(struct backup_jobs *jobs)
 {
@@ -190,33 +197,44 @@ static void forget_ended(struct backup_jobs *jobs)
 
         if (job->released) {
             free_job(jobs, job);
-        } else if (!(job->flags & BACKUP_SCHEDULED)) {
+        } else if (!(job->flags & BACKUP_SCHEDULED) && !job->is_recorded) {
             oldest = oldest && oldest->ended_s <= job->ended_s ? oldest : job;
             n++;
         }
     }
 
-    if (n > BACKUP_JOBS_ENDED_MAX) {
+    if (n > JOBS_ENDED_MAX) {
         free_job(jobs, oldest);
         wake(jobs);
     }
 }
 
-/* A child on a file system that hangs cannot even be killed. It must block only its own target. */
+static bool is_listing(const struct backup_job *job)
+{
+    return json_text_is(job->request, "action", "list");
+}
+
+/* A child on a file system that hangs cannot even be killed. It must block only its own target. A
+ * person waits for a listing, so it competes only with the work in its target too. */
 static bool may_start(const struct backup_jobs *jobs, const struct backup_job *job)
 {
-    unsigned n_active = 0, n_stalled = 0;
+    unsigned n_active = 0, n_at_target = 0;
+
+    /* A restore must not create a volume that no record would continue. */
+    if (job->is_recorded && !catalog_is_durable(jobs->catalog, JOB_KIND, job->id.text))
+        return false;
 
     list_for_each(p, &jobs->all) {
         const struct backup_job *other = job_of(p);
         if (other->state != BACKUP_RUNNING)
             continue;
-        if (backup_job_is_stalled(jobs, other))
-            n_stalled += json_text_is(other->request, "target", json_text(job->request, "target"));
-        else
+        if (backup_job_is_stalled(jobs, other) || is_listing(other))
+            n_at_target +=
+                json_text_is(other->request, "target", json_text(job->request, "target"));
+        else if (!is_listing(job))
             n_active += !((other->flags | job->flags) & BACKUP_ADMITTED);
     }
-    return n_active < BACKUP_JOBS_RUNNING_MAX && n_stalled < BACKUP_JOBS_RUNNING_MAX;
+    return n_active < BACKUP_JOBS_RUNNING_MAX && n_at_target < BACKUP_JOBS_RUNNING_MAX;
 }
 
 static void on_timer(struct timer *timer)
@@ -233,7 +251,7 @@ static void on_timer(struct timer *timer)
         struct backup_job *job = job_of(p);
         if (job->state == BACKUP_WAITING && may_start(jobs, job))
             start_job(jobs, job);
-        if (job->state == BACKUP_RUNNING)
+        if (!backup_job_has_ended(job))
             poll_ns =
                 min_u64(poll_ns, backup_job_is_stalled(jobs, job) ? POLL_STALLED_NS : POLL_NS);
     }
@@ -246,10 +264,7 @@ static void on_timer(struct timer *timer)
 struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, unsigned flags)
 {
     struct backup_job *job = must_calloc(1, sizeof *job);
-    uint64_t id;
-    io_random(jobs->reactor, &id, sizeof id);
-    snprintf(job->id, sizeof job->id, "%016" PRIx64, id);
-
+    job->id = job->run = job_new_id(jobs->reactor);
     job->request = request;
     job->flags = flags;
     job->advanced_ns = io_now(jobs->reactor);
@@ -257,18 +272,6 @@ struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, uns
 
     list_push_back(&jobs->all, &job->link);
     wake(jobs);
-    return job;
-}
-
-struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs,
-                                           const struct restore_record *record)
-{
-    struct backup_job *job = backup_job_add(jobs, json_deep_copy(record->request), 0);
-    TEXT_SET(job->run, job->id);
-    TEXT_SET(job->id, record->id);
-    job->created_s = record->created_s;
-    snprintf(job->variable, sizeof job->variable, "QBD_RESTORE_RUN=%.16s %.63s", job->run,
-             record->checkpoint);
     return job;
 }
 
@@ -297,7 +300,7 @@ json_t *backup_job_describe(const struct backup_job *job, bool with_result)
 {
     static const char *const states[] = {"waiting", "running", "done", "failed", "canceled"};
     json_t *o = json_pack(
-        "{ss so sb ss so so sI sI so}", "id", job->id, "request", json_deep_copy(job->request),
+        "{ss so sb ss so so sI sI so}", "id", job->id.text, "request", json_deep_copy(job->request),
         "scheduled", job->flags & BACKUP_SCHEDULED, "state", states[job->state], "created_at",
         record_show_time(job->created_s), "ended_at", record_show_time(job->ended_s), "done_bytes",
         (json_int_t)job->done_bytes, "total_bytes", (json_int_t)job->total_bytes, "error",
@@ -315,10 +318,18 @@ void backup_jobs_init(struct backup_jobs *jobs)
     jobs->timer.fn = on_timer;
 }
 
-void backup_jobs_cancel(struct backup_jobs *jobs, const char *reason)
+void backup_jobs_abort(struct backup_jobs *jobs)
 {
-    list_for_each(p, &jobs->all)
-        backup_job_cancel(jobs, job_of(p), reason);
+    list_for_each(p, &jobs->all) {
+        struct backup_job *job = job_of(p);
+        job->is_superseded |= job->is_recorded;
+        job->released |= job->is_recorded && !(job->flags & BACKUP_SCHEDULED);
+        job->is_recorded = false;
+        backup_job_cancel(jobs, job, "the manager no longer leads the cluster");
+    }
+
+    jobs->catalog = NULL;
+    wake(jobs);
 }
 
 void backup_jobs_clear(struct backup_jobs *jobs)
@@ -336,16 +347,21 @@ unsigned backup_jobs_count(const struct backup_jobs *jobs, enum backup_state sta
     return n;
 }
 
-/* A run of an earlier term has left its id to the next run, even if its child has not ended. */
-static bool is_superseded(const struct backup_job *job)
+bool backup_jobs_are_listing(const struct backup_jobs *jobs, const char *target)
 {
-    return job->run[0] && job->released;
+    list_for_each(p, &jobs->all) {
+        const struct backup_job *job = job_of(p);
+        bool is_at_work = job->flags & BACKUP_SCHEDULED && !backup_job_has_ended(job);
+        if (is_at_work && is_listing(job) && json_text_is(job->request, "target", target))
+            return true;
+    }
+    return false;
 }
 
 struct backup_job *backup_jobs_find(const struct backup_jobs *jobs, const char *id)
 {
     list_for_each(p, &jobs->all)
-        if (strcmp(job_of(p)->id, id) == 0 && !is_superseded(job_of(p)))
+        if (strcmp(job_of(p)->id.text, id) == 0 && !job_of(p)->is_superseded)
             return job_of(p);
     return NULL;
 }
@@ -354,7 +370,7 @@ json_t *backup_jobs_describe(const struct backup_jobs *jobs)
 {
     json_t *all = json_array();
     list_for_each(p, &jobs->all)
-        if (!is_superseded(job_of(p)))
+        if (!job_of(p)->is_superseded)
             json_array_append_new(all, backup_job_describe(job_of(p), false));
     return all;
 }

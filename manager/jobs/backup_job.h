@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Backup jobs: the commands `qbd backup ... --json` that the leader runs for the API and for the
- * schedules (docs/guide/schedules.md). Jobs exist in the leader's memory, and each of the
- * commands can be interrupted and repeated. restore_job.h passes restores on to the next leader. */
+ * schedules (docs/internals/jobs.md#backups-and-restores). Each of the commands can be interrupted
+ * and repeated, so a new leader simply runs it again.
+ *
+ * A listing changes nothing, and a schedule keeps the result of its prune. These two therefore have
+ * no record (job.h), and end with their leader. */
 #ifndef QBD_MANAGER_JOBS_BACKUP_JOB_H
 #define QBD_MANAGER_JOBS_BACKUP_JOB_H
 
@@ -9,22 +12,22 @@
 
 #include "base/proto/membership.h"
 #include "base/io/io.h"
-#include "manager/catalog/restore_record.h"
+#include "manager/jobs/job.h"
 #include "manager/jobs/launcher.h"
 
 /* It limits the jobs of the API that make progress, and the stalled jobs of each target. */
 #define BACKUP_JOBS_RUNNING_MAX 4u
 #define BACKUP_STALL_NS (60 * NS_PER_S)
 #define BACKUP_JOBS_WAITING_MAX 64u
-#define BACKUP_JOBS_ENDED_MAX 64u /* This many results stay for the API. */
+#define BACKUP_STOP_REASON "an operator has asked for that"
 #define BACKUP_RESULT_MAX_BYTES (8u << 20)
 
 enum backup_state { BACKUP_WAITING, BACKUP_RUNNING, BACKUP_DONE, BACKUP_FAILED, BACKUP_CANCELED };
 
-/* Only backup_job.c changes a job. */
+/* Only this folder changes a job. */
 struct backup_job {
-    char id[17];
-    char run[17]; /* It identifies this attempt at a recorded job, and is "" for other jobs. */
+    struct job_id id;
+    struct job_id run; /* It identifies this attempt at the job. */
     json_t *request;
     enum backup_state state;
     uint64_t created_s, ended_s; /* Since 1970. */
@@ -38,7 +41,9 @@ struct backup_job {
     struct child *child;
     unsigned flags;
     bool released, has_advanced;
-    char variable[128];
+    bool is_recorded;    /* The catalog of the present term has its record. */
+    bool is_superseded;  /* It belongs to an earlier term, and has left its id to the next run. */
+    char checkpoint[64]; /* That of the record, when the job was taken over. */
     char *output;
     size_t output_len, line_len;
     char line[WHY_MAX];
@@ -52,7 +57,8 @@ struct backup_jobs {
     void (*on_end)(void *user); /* Called when a job ends. It must not change the jobs. */
     void *user;
     /* Private: */
-    struct list all; /* Oldest first. */
+    struct catalog *catalog; /* That of the present term, or NULL. */
+    struct list all;         /* Oldest first. */
     struct timer timer;
 };
 
@@ -66,12 +72,15 @@ enum backup_job_flag {
 };
 
 void backup_jobs_init(struct backup_jobs *jobs);
-/* Cancels all jobs. Their children count toward the limit until they have ended. */
-void backup_jobs_cancel(struct backup_jobs *jobs, const char *reason);
+/* Gives up all jobs at the end of a term, and leaves their records to the next leader. Their
+ * children count toward the limit until they have ended. */
+void backup_jobs_abort(struct backup_jobs *jobs);
 /* Frees all jobs, and does not wait for their children. */
 void backup_jobs_clear(struct backup_jobs *jobs);
 unsigned backup_jobs_count(const struct backup_jobs *jobs, enum backup_state state);
 struct backup_job *backup_jobs_find(const struct backup_jobs *jobs, const char *id);
+/* Returns true if a listing with BACKUP_SCHEDULED uses the target, even if it was canceled. */
+bool backup_jobs_are_listing(const struct backup_jobs *jobs, const char *target);
 /* Returns an array of BACKUP_JOB (openapi.json) without their results. */
 json_t *backup_jobs_describe(const struct backup_jobs *jobs);
 
@@ -81,12 +90,9 @@ MUST_USE int backup_request_check(json_t *request, struct why *why);
 /* Queues a job, and takes the reference to the request. The job fails if the request is not valid.
  * Without BACKUP_SCHEDULED, the result is valid until the next iteration of the reactor. */
 struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, unsigned flags);
-/* Queues a new run of the job with this record (restore_job.h). */
-struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs,
-                                           const struct restore_record *record);
 /* A running job ends later, and may still succeed. Does nothing if the job has ended. */
 void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const char *reason);
-/* Gives up a scheduled or recorded job, and cancels it unless it has ended. */
+/* Gives up a job, and cancels it unless it has ended. */
 void backup_job_release(struct backup_jobs *jobs, struct backup_job *job);
 json_t *backup_job_describe(const struct backup_job *job, bool with_result);
 
@@ -101,14 +107,26 @@ static inline bool backup_job_is_stalled(const struct backup_jobs *jobs,
     return io_now(jobs->reactor) - job->advanced_ns >= BACKUP_STALL_NS;
 }
 
+/* ---- backup_record.c ---- */
+
+/* Takes over the jobs that the catalog has, and stops those that an operator has canceled. Call it
+ * regularly while the manager leads, and before the following functions in each term. */
+void backup_jobs_reconcile(struct backup_jobs *jobs, struct catalog *c);
+/* Gives a new job its record. `rq` is NULL for a schedule. It fails like job_begin(). */
+MUST_USE int backup_job_record(struct backup_jobs *jobs, struct backup_job *job,
+                               const char *volume_id, const struct api_request *rq);
+/* Returns the id of the job that restores to this name, or NULL. */
+const char *backup_jobs_find_restore(const struct backup_jobs *jobs, const char *name);
+/* Returns false if a request comes from a run of a restore that may no longer act. Otherwise it
+ * stores the run's checkpoint. It may be called at any time while the manager leads. */
+bool backup_jobs_admit(struct backup_jobs *jobs, const json_t *query);
+
 /* ---- backup_request.c ---- */
 
 /* A command line. It borrows from the request. */
 struct backup_command {
     struct launch launch;
-    char key_file[320], keep[32], rate[32], replicas[32], part[40];
-    char schedule[sizeof "--schedule=" + NAME_MAX_BYTES];
-    char clients[sizeof "--clients=" + LABEL_CLIENTS_BYTES];
+    char options[LAUNCH_ARGUMENTS_MAX][LABEL_CLIENTS_BYTES + 320];
 };
 /* The request must have passed backup_request_check(). */
 void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *ret);

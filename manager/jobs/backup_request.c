@@ -17,46 +17,74 @@
 #define LIST_MAX_BYTES ((SNAPSHOT_VOLUMES_MAX + 1) * NAME_MAX_BYTES)
 #define PART_MAX_BYTES 30u
 
-enum member {
-    BACKUP = 1,
-    NAME = 2,
-    KEEP = 4,
-    RATE = 8,
-    FULL = 16,
-    REPLICAS = 32,
-    PART = 64,
-    SALVAGE = 128,
-    CLIENTS = 256,
-    ERASURE = 512,
-    FORCE = 1024,
-    SCHEDULE = 2048,
-    NO_ENCRYPTION = 4096
+enum action { CREATE = 1, RESTORE = 2, VERIFY = 4, PRUNE = 8, LIST = 16, ALL = 31 };
+
+/* In the order of their bits. */
+static const char *const actions[] = {"create", "restore", "verify", "prune", "list"};
+
+/* JSON_TRUE stands for both flags. A number must be at least 1. */
+static const struct member {
+    const char *key;
+    json_type type;
+    unsigned allowed, required; /* Masks of enum action. */
+    const char *option;         /* Of `qbd backup`. NULL if the member is an argument. */
+    const char *unit;
+} members[] = {
+    {"action", JSON_STRING, ALL, .required = ALL},
+    {"target", JSON_STRING, ALL, .required = ALL},
+    {"backup", JSON_STRING, ALL, .required = CREATE | RESTORE},
+    {"name", JSON_STRING, RESTORE, .required = RESTORE},
+    {"key_file", JSON_STRING, ALL, .option = "key-file"},
+    {"keep", JSON_INTEGER, PRUNE, .option = "keep"},
+    {"rate_bytes", JSON_INTEGER, ALL & ~LIST, .option = "rate", .unit = "B"},
+    {"replicas", JSON_INTEGER, RESTORE, .option = "replicas"},
+    {"part", JSON_STRING, VERIFY | PRUNE, .option = "part"},
+    {"schedule", JSON_STRING, RESTORE, .option = "schedule"},
+    {"clients", JSON_ARRAY, RESTORE, .option = "clients"},
+    {"erasure", JSON_STRING, RESTORE, .option = "erasure"},
+    {"salvage", JSON_TRUE, CREATE | RESTORE, .option = "salvage"},
+    {"force", JSON_TRUE, CREATE | RESTORE, .option = "force"},
+    {"full", JSON_TRUE, CREATE, .option = "full"},
+    {"no_encryption", JSON_TRUE, CREATE, .option = "no-encryption"},
 };
 
-static const struct action {
-    const char *name;
-    unsigned required, optional;
-} actions[] = {
-    {"create", BACKUP, RATE | FULL | SALVAGE | FORCE | NO_ENCRYPTION},
-    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS | ERASURE | FORCE | SCHEDULE},
-    {"verify", 0, BACKUP | RATE | PART},
-    {"prune", 0, BACKUP | KEEP | RATE | PART},
-    {"list", 0, BACKUP},
-};
+#define for_each_member(m) \
+    for (const struct member *m = members; m < members + ARRAY_LEN(members); m++)
 
-static int check_members(json_t *request, const struct action *a, struct why *why)
+static int check_member(const struct member *m, const json_t *value, unsigned action_index,
+                        struct why *why)
 {
-    /* The names are in the order of the bits of enum member. */
-    static const char *const names[] = {
-        "backup",  "name",    "keep",    "rate_bytes", "full",     "replicas",     "part",
-        "salvage", "clients", "erasure", "force",      "schedule", "no_encryption"};
-    for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
-        bool given = json_object_get(request, names[i]);
-        if (!given && a->required >> i & 1)
-            return why_set(why, "the action %s needs the member %s", a->name, names[i]);
-        if (given && !((a->required | a->optional) >> i & 1))
-            return why_set(why, "the action %s does not take the member %s", a->name, names[i]);
+    static const char *const types[] = {[JSON_STRING] = "a text",
+                                        [JSON_INTEGER] = "an integer",
+                                        [JSON_ARRAY] = "an array",
+                                        [JSON_TRUE] = "true or false"};
+    const char *action = actions[action_index];
+    if (!value && m->required >> action_index & 1)
+        return why_set(why, "the action %s needs the member %s", action, m->key);
+    if (!value)
+        return 0;
+
+    if (!(m->allowed >> action_index & 1))
+        return why_set(why, "the action %s does not take the member %s", action, m->key);
+    if ((json_is_false(value) ? JSON_TRUE : json_typeof(value)) != m->type)
+        return why_set(why, "the member %s must be %s", m->key, types[m->type]);
+    if (m->type == JSON_INTEGER && json_integer_value(value) < 1)
+        return why_set(why, "the member %s must be at least 1", m->key);
+    return 0;
+}
+
+static int check_members(json_t *request, unsigned action_index, struct why *why)
+{
+    json_auto_t *unknown = json_copy(request);
+    for_each_member(m) {
+        if (check_member(m, json_object_get(request, m->key), action_index, why) < 0)
+            return -1;
+        json_object_del(unknown, m->key);
     }
+
+    if (json_object_size(unknown) > 0)
+        return why_set(why, "a request has no member %.64s; see /v1/openapi.json",
+                       json_object_iter_key(json_object_iter(unknown)));
     return 0;
 }
 
@@ -70,7 +98,6 @@ static bool is_printable(const char *text, size_t max_len)
 
 static int check_values(json_t *request, struct why *why)
 {
-    static const char *const numbers[] = {"keep", "rate_bytes", "replicas"};
     const char *target = json_text(request, "target"), *key = json_text(request, "key_file");
 
     if (!is_printable(target, TARGET_MAX_BYTES) ||
@@ -107,9 +134,6 @@ static int check_values(json_t *request, struct why *why)
         !parse_is_valid_name(json_text(request, "schedule")))
         return why_set(why, "the name of the template is not valid; " NAME_RULE);
 
-    for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
-        if (json_object_get(request, numbers[i]) && json_count(request, numbers[i]) == 0)
-            return why_set(why, "the member %s must be at least 1", numbers[i]);
     if (json_object_get(request, "erasure") &&
         (!json_text_is(request, "erasure", ERASURE_NAME) || json_object_get(request, "replicas")))
         return why_set(why, "the member erasure must be " ERASURE_NAME ", and excludes replicas");
@@ -121,17 +145,9 @@ static int check_values(json_t *request, struct why *why)
 
 int backup_request_check(json_t *request, struct why *why)
 {
-    json_error_t error;
-    if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
-                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s s?b s?s s?b}", "action",
-                       "target", "key_file", "backup", "name", "keep", "rate_bytes", "full",
-                       "replicas", "part", "salvage", "clients", "erasure", "force", "schedule",
-                       "no_encryption") < 0)
-        return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
-
-    for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
-        if (strcmp(a->name, json_text(request, "action")) == 0)
-            return check_members(request, a, why) < 0 ? -1 : check_values(request, why);
+    for (unsigned i = 0; i < ARRAY_LEN(actions); i++)
+        if (json_text_is(request, "action", actions[i]))
+            return check_members(request, i, why) < 0 ? -1 : check_values(request, why);
     return why_set(why, "the action must be create, restore, verify, prune or list");
 }
 
@@ -145,11 +161,23 @@ static void add(struct launch *l, const char *word)
     l->arguments[n] = *word ? word : NULL;
 }
 
-static void add_number(struct launch *l, char text[32], const char *option, uint64_t value,
-                       const char *unit)
+/* Writes the option for a member that the request has, or "" for a flag that is false. */
+static void write_option(const struct member *m, json_t *value, char *text, size_t size)
 {
-    snprintf(text, 32, "--%.8s=%llu%s", option, (unsigned long long)value, unit);
-    add(l, value ? text : "");
+    char list[LABEL_CLIENTS_BYTES] = "";
+    struct why impossible;
+
+    if (m->type == JSON_INTEGER)
+        snprintf(text, size, "--%s=%lld%s", m->option, json_integer_value(value),
+                 m->unit ? m->unit : "");
+    else if (m->type == JSON_STRING)
+        snprintf(text, size, "--%s=%s", m->option, json_string_value(value));
+    else if (m->type == JSON_ARRAY && client_list_add(list, value, &impossible) == 0)
+        snprintf(text, size, "--%s=%s", m->option, list);
+    else if (json_is_true(value))
+        snprintf(text, size, "--%s", m->option);
+    else
+        text[0] = '\0';
 }
 
 void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *c)
@@ -163,32 +191,15 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
                          .writes = creates || strcmp(action, "prune") == 0,
                          .may_create = creates && !(flags & BACKUP_TARGET_EXISTS)};
 
-    if (l->key_file) {
-        snprintf(c->key_file, sizeof c->key_file, "--key-file=%s", l->key_file);
-        add(l, c->key_file);
+    static_assert(ARRAY_LEN(members) <= ARRAY_LEN(c->options), "each member has a buffer");
+    for_each_member(m) {
+        json_t *value = json_object_get(request, m->key);
+        char *text = c->options[m - members];
+        if (value && m->option) {
+            write_option(m, value, text, sizeof c->options[0]);
+            add(l, text);
+        }
     }
-    add_number(l, c->keep, "keep", json_count(request, "keep"), "");
-    add_number(l, c->rate, "rate", json_count(request, "rate_bytes"), "B");
-    add_number(l, c->replicas, "replicas", json_count(request, "replicas"), "");
-    if (json_object_get(request, "part")) {
-        snprintf(c->part, sizeof c->part, "--part=%s", json_text(request, "part"));
-        add(l, c->part);
-    }
-    if (json_object_get(request, "schedule")) {
-        snprintf(c->schedule, sizeof c->schedule, "--schedule=%s", json_text(request, "schedule"));
-        add(l, c->schedule);
-    }
-
-    struct why absent;
-    if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"),
-                        &absent) == 0)
-        add(l, c->clients);
-
-    add(l, json_object_get(request, "erasure") ? "--erasure=" ERASURE_NAME : "");
-    add(l, json_flag(request, "salvage") ? "--salvage" : "");
-    add(l, json_flag(request, "force") ? "--force" : "");
-    add(l, json_flag(request, "full") ? "--full" : "");
-    add(l, json_flag(request, "no_encryption") ? "--no-encryption" : "");
 
     /* The result must not depend on whether the volume is mounted on the leader's host. */
     add(l, creates ? "--no-freeze" : "");

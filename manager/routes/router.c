@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Finds the route of a request, and checks the caller's role and the query. */
 #include "manager/routes/routes.h"
-#include "manager/schedule/restore_job.h"
+#include "manager/schedule/scheduler.h"
 #include "manager/inventory/reach.h"
 
-/* A restore job adds these to each of its requests. See restore_jobs_admit(). */
+/* A restore job adds these to each of its requests. See backup_jobs_admit(). */
 #define RESTORE_PARAMETERS "restore_run checkpoint"
 
 static bool has_word(const char *words, const char *word)
@@ -185,7 +185,7 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
         api_fail(rq, 503, "no_leader", "%s is giving way to another manager; try again",
                  m->self.name);
     } else if (rq->catalog && rq->role == API_OPERATOR &&
-               !restore_jobs_admit(m->scheduler, rq->query)) {
+               !backup_jobs_admit(&m->scheduler->jobs, rq->query)) {
         api_fail(rq, 409, "refused", "the restore job was canceled, or a new leader continues it");
     } else {
         rq->route = route;

@@ -158,6 +158,12 @@ json_t *progress_describe(struct manager *m, const struct inventory_node *disk, 
 bool progress_move_excludes(const struct managed_volume *v, const struct uuid *from,
                             unsigned n_copies);
 
+/* ---- jobs.c ---- */
+
+/* Marks the job as canceled, if it has a record and still runs. Only then does the request have an
+ * event. It ends the request if it returns false. */
+bool jobs_ask_to_stop(struct api_request *rq, const char *id);
+
 /* ---- schedules.c ---- */
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher);

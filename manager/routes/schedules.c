@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes of schedules, templates and backup jobs, and the scheduler's access to its manager. */
+/* The routes of schedules and templates, and the scheduler's access to its manager. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -8,7 +8,7 @@
 #include "base/util/must.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/encryption.h"
-#include "manager/schedule/restore_job.h"
+#include "manager/schedule/scheduler.h"
 #include "manager/schedule/template.h"
 
 /* ---- the scheduler's host ---- */
@@ -455,94 +455,6 @@ void route_delete_template(struct api_request *rq)
     api_reply_when_durable(rq, 200, json_deep_copy(template));
 }
 
-/* ---- backup jobs ---- */
-
-/* Brings the jobs and their records into agreement first, because a term may have just begun. */
-static struct backup_jobs *jobs_of(const struct api_request *rq)
-{
-    restore_jobs_reconcile(rq->manager->scheduler, rq->catalog);
-    return &rq->manager->scheduler->jobs;
-}
-
-static struct backup_job *request_backup_job(struct api_request *rq)
-{
-    struct backup_job *job = backup_jobs_find(jobs_of(rq), rq->argument);
-    if (!job)
-        api_fail(rq, 404, "not_found",
-                 "there is no backup job %s; only the last %u results are kept, and a change of "
-                 "the leader keeps only unfinished restores; check the target or the volume, and "
-                 "start the job again if needed",
-                 rq->argument, BACKUP_JOBS_ENDED_MAX);
-    return job;
-}
-
-void route_list_backup_jobs(struct api_request *rq)
-{
-    api_reply(rq, 200, backup_jobs_describe(jobs_of(rq)));
-}
-
-static json_t *accept_job(const struct backup_job *job)
-{
-    log_info("backup job %s was accepted: %s, with the target %s", job->id,
-             json_text(job->request, "action"), json_text(job->request, "target"));
-    return backup_job_describe(job, true);
-}
-
-/* All jobs that restore to one name use the same draft, so only one of them may be unfinished. */
-static void start_restore(struct api_request *rq)
-{
-    const char *name = json_text(rq->body, "name"), *other = restore_jobs_find(rq->catalog, name);
-    char id[17];
-    if (other) {
-        api_fail(rq, 409, "name_taken",
-                 "the backup job %s already restores to %s; wait for it, or choose another name",
-                 other, name);
-        return;
-    }
-
-    snprintf(id, sizeof id, "%016" PRIx64, manager_random(rq->manager));
-    struct restore_record record = restore_record_get(rq->catalog, id);
-    record.request = rq->body;
-    record.created_s = record_now_s(rq->manager->reactor);
-
-    if (request_check_stored(rq, restore_record_save(rq->catalog, id, &record)))
-        api_reply_when_durable(rq, 202, accept_job(backup_jobs_find(jobs_of(rq), id)));
-}
-
-void route_start_backup_job(struct api_request *rq)
-{
-    struct why why;
-    if (backup_request_check(rq->body, &why) < 0) {
-        api_fail(rq, 400, "invalid", "cannot start the backup job: %s", why.text);
-    } else if (backup_jobs_count(jobs_of(rq), BACKUP_WAITING) >= BACKUP_JOBS_WAITING_MAX) {
-        api_fail(rq, 503, "unavailable",
-                 "cannot start the backup job: %u jobs are already waiting; try again later",
-                 BACKUP_JOBS_WAITING_MAX);
-    } else if (json_text_is(rq->body, "action", "restore")) {
-        start_restore(rq);
-    } else {
-        rq->without_event = json_text_is(rq->body, "action", "list");
-        api_reply(rq, 202, accept_job(backup_job_add(jobs_of(rq), json_deep_copy(rq->body), 0)));
-    }
-}
-
-void route_get_backup_job(struct api_request *rq)
-{
-    const struct backup_job *job = request_backup_job(rq);
-    if (job)
-        api_reply(rq, 200, backup_job_describe(job, true));
-}
-
-void route_cancel_backup_job(struct api_request *rq)
-{
-    struct backup_job *job = request_backup_job(rq);
-    if (!job)
-        return;
-    backup_job_cancel(jobs_of(rq), job, "an operator has asked for that");
-    restore_jobs_reconcile(rq->manager->scheduler, rq->catalog);
-    api_reply_when_durable(rq, 200, backup_job_describe(job, true));
-}
-
 /* ---- the backups of a volume ---- */
 
 struct listing {
@@ -551,16 +463,13 @@ struct listing {
     struct backup_job *child; /* NULL while another listing runs. */
 };
 
-/* Viewers may list backups, so only one listing runs at a time. The other children are left for the
- * backups themselves. */
+/* Viewers may list backups, so only one of their listings runs in a target at a time. */
 static void await_listing(struct operation *op)
 {
     struct listing *l = container_of(op, struct listing, op);
     struct scheduler *s = op->manager->scheduler;
-    if (!l->child && !s->is_listing) {
-        s->is_listing = true;
+    if (!l->child && !backup_jobs_are_listing(&s->jobs, json_text(l->request, "target")))
         l->child = backup_job_add(&s->jobs, json_incref(l->request), BACKUP_SCHEDULED);
-    }
 
     if (!l->child || !backup_job_has_ended(l->child))
         operation_retry(op, await_listing, "the target is slow, or other backup jobs came first");
@@ -575,10 +484,8 @@ static void await_listing(struct operation *op)
 static void end_listing(struct operation *op)
 {
     struct listing *l = container_of(op, struct listing, op);
-    if (l->child) {
-        op->manager->scheduler->is_listing = false;
+    if (l->child)
         backup_job_release(&op->manager->scheduler->jobs, l->child);
-    }
     json_decref(l->request);
 }
 

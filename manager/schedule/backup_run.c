@@ -95,8 +95,8 @@ static bool target_was_used(const struct scheduler *s, const struct schedule *sc
 static void back_up_volume(struct scheduler *s, struct backup_run *run,
                            const struct schedule *schedule)
 {
-    const char *name =
-        s->host.volume_name(s->host.user, schedule_volume(schedule, run->volume).text);
+    struct group_key id = schedule_volume(schedule, run->volume);
+    const char *name = s->host.volume_name(s->host.user, id.text);
     bool exists = !schedule->target_s || target_was_used(s, schedule);
 
     if (run->job)
@@ -104,6 +104,9 @@ static void back_up_volume(struct scheduler *s, struct backup_run *run,
     run->job = backup_job_add(
         &s->jobs, new_request(schedule, "create", json_sprintf("%s@%s", name, run->snapshot)),
         BACKUP_SCHEDULED | BACKUP_ADMITTED | (exists ? BACKUP_TARGET_EXISTS : 0));
+
+    /* A full catalog must not end the backups. The schedule still reports their outcome. */
+    (void)!backup_job_record(&s->jobs, run->job, id.text, NULL);
 }
 
 void backup_run_start(struct scheduler *s, const struct schedule *schedule)

@@ -9,7 +9,6 @@
 #include "base/util/crc32c.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "manager/schedule/restore_job.h"
 #include "manager/schedule/template.h"
 
 /* A changed template reaches this many schedules in one pass. Other changes of the catalog would
@@ -328,7 +327,7 @@ static void on_timer(struct timer *timer)
         return;
 
     s->catalog = catalog;
-    restore_jobs_reconcile(s, catalog);
+    backup_jobs_reconcile(&s->jobs, catalog);
 
     uint64_t back_s = watch_clock(s);
     if (back_s) /* The records must be corrected before a run stores a time of the new clock. */
@@ -352,7 +351,8 @@ void scheduler_tick(struct scheduler *s)
 {
     const struct catalog *catalog = s->host.catalog(s->host.user);
     s->tick_is_due = true;
-    if (catalog && (catalog_all(catalog, SCHEDULE_KIND) || catalog_all(catalog, RESTORE_KIND)))
+    if (catalog && (catalog_all(catalog, SCHEDULE_KIND) || catalog_all(catalog, JOB_KIND) ||
+                    catalog_all(catalog, RESTORE_KIND)))
         scheduler_wake(s);
 }
 
@@ -378,8 +378,7 @@ struct scheduler *scheduler_new(struct reactor *r, const struct scheduler_host *
 
 void scheduler_abort(struct scheduler *s)
 {
-    backup_jobs_cancel(&s->jobs, "the manager no longer leads the cluster");
-    restore_jobs_release(s);
+    backup_jobs_abort(&s->jobs);
     for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
         snapshot_run_end(&s->snapshot_run[i]);
     for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)

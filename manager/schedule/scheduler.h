@@ -91,7 +91,6 @@ struct scheduler {
     struct timer timer;
     uint64_t clock_ns, wall_clock_ns; /* Both clocks when they were last compared, or 0. */
     bool tick_is_due, backup_is_done; /* Each is a reason to start further runs. */
-    bool is_listing;                  /* A request of the API lists the backups of a schedule. */
     struct snapshot_run snapshot_run[SNAPSHOT_RUNS_MAX];
     struct backup_run backup_run[BACKUP_RUNS_MAX];
 };

@@ -5,9 +5,9 @@
 
 #include "manager/catalog/condition_record.h"
 #include "manager/catalog/host_record.h"
+#include "manager/catalog/job_record.h"
 #include "manager/catalog/mirror_record.h"
 #include "manager/catalog/node_record.h"
-#include "manager/catalog/restore_record.h"
 #include "manager/catalog/settings_record.h"
 #include "manager/catalog/site_record.h"
 #include "manager/catalog/template_record.h"
@@ -22,13 +22,21 @@ static const struct {
     const char *name;
     const struct field *fields;
 } kinds[] = {
-    {CONDITION_KIND, condition_record_fields}, {HOST_KIND, host_record_fields},
-    {MIRROR_KIND, mirror_record_fields},       {NODE_KIND, node_record_fields},
-    {RESTORE_KIND, restore_record_fields},     {SETTINGS_KIND, settings_record_fields},
-    {SITE_KIND, site_record_fields},           {TEMPLATE_KIND, template_record_fields},
-    {TOKEN_KIND, token_record_fields},         {UNCREATED_KIND, uncreated_record_fields},
-    {USER_KIND, user_record_fields},           {VOLUME_KIND, volume_record_fields},
-    {WATCH_KIND, watch_record_fields},         {SCHEDULE_KIND, schedule_fields},
+    {CONDITION_KIND, condition_record_fields},
+    {HOST_KIND, host_record_fields},
+    {MIRROR_KIND, mirror_record_fields},
+    {NODE_KIND, node_record_fields},
+    {JOB_KIND, job_record_fields},
+    {RESTORE_KIND, job_restore_fields},
+    {SETTINGS_KIND, settings_record_fields},
+    {SITE_KIND, site_record_fields},
+    {TEMPLATE_KIND, template_record_fields},
+    {TOKEN_KIND, token_record_fields},
+    {UNCREATED_KIND, uncreated_record_fields},
+    {USER_KIND, user_record_fields},
+    {VOLUME_KIND, volume_record_fields},
+    {WATCH_KIND, watch_record_fields},
+    {SCHEDULE_KIND, schedule_fields},
 };
 
 static const char *type_name(enum field_type type)

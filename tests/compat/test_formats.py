@@ -24,7 +24,7 @@ RENAMED = {
 }
 
 JSON_TYPES = {bool: "boolean", int: "integer", str: "string", dict: "object", list: "array"}
-KINDS_WITHOUT_TABLE = {"events", "client-events", "health-events", "capacity"}
+KINDS_WITHOUT_TABLE = {"events", "client-events", "health-events", "schedule-events", "capacity"}
 
 
 def changed_layouts(t):

@@ -135,6 +135,8 @@ const struct command commands[] = {
         {"/v1/backup-jobs", "'restore'"}},
     {"backup-job-cancel", "DELETE /v1/backup-jobs/$id",
         {"/v1/backup-jobs", "!'running'"}, .before = {RESTORE}},
+    {"job-cancel", "DELETE /v1/jobs/$id",
+        {"/v1/jobs", "!'running'"}, .before = {RESTORE}},
 
     /* Sites and mirrors */
     {"site", ADD_SITE,

@@ -52,7 +52,8 @@ def replace_leader(c):
 
 
 def jobs(t, c, where):
-    run_job(c, action="create", backup="db@mine", **where)
+    backup = start_job(c, action="create", backup="db@mine", **where)
+    require(wait_job(c, backup)["state"] == "done", "the backup has failed")
     os.remove(f"{where['target']}/qbd-backup.json")
     run_job(c, action="verify", **where)
     for change, advice in (
@@ -75,7 +76,27 @@ def jobs(t, c, where):
     (child,) = children(c.pid(c.leader()))
     replace_leader(c)
     wait_until("the child ends", lambda: has_ended(child), 60)
-    require(c.call("GET", path)[0] == 404, "the job has outlived its leader")
+
+    say("the next leader continues the job, and knows how the earlier ones have ended")
+    require(not wait_job(c, path, lambda job: job["total_bytes"])["ended_at"], "it has ended")
+    c.call("DELETE", path)
+    require(wait_job(c, path)["state"] == "canceled", "the job was not canceled")
+    job = wait_job(c, backup)
+    require(job["state"] == "done" and job["result"]["snapshot"] == "mine", job)
+
+    say("the events name each job's volume and target, and a late cancel changes nothing")
+    require(json.loads(c.call("DELETE", backup)[1])["state"] == "done", "a finished job stopped")
+    events = [e for e in c.json("events") if job["id"] in e["message"]]
+    require(sorted(e["code"] for e in events) == ["backup_job_done", "backup_job_started"], events)
+    for event in events:
+        require(f"db@mine to {where['target']}" in event["message"], event)
+        require(event["actor"] and event["volume_id"] == c.status("db")["id"], event)
+    failures = [e for e in c.json("events") if e["code"] == "backup_job_failed"]
+    require(len(failures) == 4, failures)
+
+    request = {"action": "restore", "backup": "db@mine", "name": "db", **where}
+    status, text = c.call("POST", "/v1/backup-jobs", request)
+    require(status == 409 and "name_taken" in text, text)
 
 
 def schedule(t, c, where):

@@ -191,6 +191,7 @@ def use_backup_jobs(call, target):
         call.arguments["job"] = call("POST", "/v1/backup-jobs", body | target)["id"]
         wait_until("the job ends", lambda: call("GET", "/v1/backup-jobs/{job}")["ended_at"])
     call("DELETE", "/v1/backup-jobs/{job}")
+    call("DELETE", "/v1/jobs/{job}")
     report = {"snapshot": "s", "target": target["target"], "created_s": 1, "scheduled": False}
     call("PUT", VOLUME + "/last-backup", report)
 

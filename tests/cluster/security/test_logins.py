@@ -63,7 +63,10 @@ def state(operator):
 
 
 def orders_of(operator):
-    return [e for e in operator.expect(200, "GET", "/v1/events?limit=1000") if e["actor"]]
+    """The end of a job names its user too, but it is no order."""
+    events = operator.expect(200, "GET", "/v1/events?limit=1000")
+    ends = "_job_done", "_job_failed", "_job_canceled"
+    return [e for e in events if e["actor"] and not e["code"].endswith(ends)]
 
 
 def refusals(page, operator, viewer, arguments):

@@ -346,10 +346,10 @@ TEST(jobs_are_bounded_and_report_their_ends)
     rig_run(31);
     assert_true(rig.child[3].killed && job[3]->state == BACKUP_CANCELED);
     rig.new_child_state = CHILD_SUCCEEDED;
-    for (unsigned i = 0; i < 2 * BACKUP_JOBS_ENDED_MAX; i++)
+    for (unsigned i = 0; i < 2 * JOBS_ENDED_MAX; i++)
         add_job();
     rig_run(5);
-    assert_int_equal(backup_jobs_count(jobs, BACKUP_DONE), BACKUP_JOBS_ENDED_MAX);
+    assert_int_equal(backup_jobs_count(jobs, BACKUP_DONE), JOBS_ENDED_MAX);
 }
 
 TEST(bad_requests_are_refused)

@@ -1,0 +1,114 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes of backup jobs. Unlike those of jobs.c, they know the progress and the whole result.
+ */
+#include "manager/routes/routes.h"
+#include "manager/schedule/scheduler.h"
+
+/* Brings the jobs and their records into agreement first, because a term may have just begun. */
+static struct backup_jobs *jobs_of(const struct api_request *rq)
+{
+    backup_jobs_reconcile(&rq->manager->scheduler->jobs, rq->catalog);
+    return &rq->manager->scheduler->jobs;
+}
+
+static struct backup_job *request_backup_job(struct api_request *rq)
+{
+    struct backup_job *job = backup_jobs_find(jobs_of(rq), rq->argument);
+    if (!job)
+        api_fail(rq, 404, "not_found",
+                 "there is no backup job %s; only the last %u results are kept, and a listing ends "
+                 "with its leader; the events say how the other jobs have ended",
+                 rq->argument, JOBS_ENDED_MAX);
+    return job;
+}
+
+void route_list_backup_jobs(struct api_request *rq)
+{
+    api_reply(rq, 200, backup_jobs_describe(jobs_of(rq)));
+}
+
+/* Returns the live volume that has the first `length` bytes of the text as its name, or NULL. */
+static const struct managed_volume *find_volume(const struct manager *m, const char *text,
+                                                size_t length)
+{
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        const char *name = managed_name(v);
+        bool is_live = v->record.state != RECORD_DELETED && !label_is_in_trash(managed_label(v));
+        if (is_live && strlen(name) == length && strncmp(name, text, length) == 0)
+            return v;
+    }
+    return NULL;
+}
+
+/* All jobs that restore to one name use the same draft, so only one of them may be unfinished. It
+ * ends the request if it returns false. */
+static bool check_new_name(struct api_request *rq, const char *name)
+{
+    const char *other = backup_jobs_find_restore(jobs_of(rq), name);
+    bool exists = find_volume(rq->manager, name, strlen(name));
+
+    if (other)
+        api_fail(rq, 409, "name_taken",
+                 "the backup job %s already restores to %s; wait for it, or choose another name",
+                 other, name);
+    else if (exists)
+        api_fail(rq, 409, "name_taken",
+                 "cannot restore to %s, because a volume has that name; choose another name", name);
+    return !other && !exists;
+}
+
+static void start_job(struct api_request *rq)
+{
+    const char *backup = json_text(rq->body, "backup");
+    const struct managed_volume *v = json_text_is(rq->body, "action", "create")
+                                         ? find_volume(rq->manager, backup, strcspn(backup, "@"))
+                                         : NULL;
+    struct backup_jobs *jobs = jobs_of(rq);
+    struct backup_job *job = backup_job_add(jobs, json_deep_copy(rq->body), 0);
+
+    /* A job has its own events, and a listing needs none. */
+    rq->without_event = true;
+    if (json_text_is(rq->body, "action", "list")) {
+        api_reply(rq, 202, backup_job_describe(job, true));
+        return;
+    }
+
+    struct group_key id = v ? group_key(v->id) : (struct group_key){""};
+    if (request_check_stored(rq, backup_job_record(jobs, job, id.text, rq)))
+        api_reply_when_durable(rq, 202, backup_job_describe(job, true));
+    else
+        backup_job_release(jobs, job);
+}
+
+void route_start_backup_job(struct api_request *rq)
+{
+    const char *name = json_text(rq->body, "name");
+    struct why why;
+
+    if (backup_request_check(rq->body, &why) < 0)
+        api_fail(rq, 400, "invalid", "cannot start the backup job: %s", why.text);
+    else if (backup_jobs_count(jobs_of(rq), BACKUP_WAITING) >= BACKUP_JOBS_WAITING_MAX)
+        api_fail(rq, 503, "unavailable",
+                 "cannot start the backup job: %u jobs are already waiting; try again later",
+                 BACKUP_JOBS_WAITING_MAX);
+    else if (!*name || check_new_name(rq, name))
+        start_job(rq);
+}
+
+void route_get_backup_job(struct api_request *rq)
+{
+    const struct backup_job *job = request_backup_job(rq);
+    if (job)
+        api_reply(rq, 200, backup_job_describe(job, true));
+}
+
+void route_cancel_backup_job(struct api_request *rq)
+{
+    struct backup_job *job = request_backup_job(rq);
+    if (!job || !jobs_ask_to_stop(rq, job->id.text))
+        return;
+
+    backup_job_cancel(jobs_of(rq), job, BACKUP_STOP_REASON);
+    api_reply_when_durable(rq, 200, backup_job_describe(job, true));
+}
