@@ -158,11 +158,10 @@ int allocation_plan(struct operation *op, const struct membership *lead)
 
 void allocation_refuse_two_copies(struct operation *op, const char *disk_class)
 {
-    operation_fail(
-        op, 409, "too_few_hosts",
-        "there are too few hosts: 2 replicas need disks%s%s on two hosts and a witness on a third; "
-        "start the hosts, add a small one with `qbd cluster join --witness`, or choose 1 replica",
-        *disk_class ? " of the class " : "", disk_class);
+    operation_fail(op, 409, "too_few_hosts",
+                   "there are too few hosts: 2 replicas need disks%s%s on two hosts and a witness "
+                   "on a third; start the hosts, " DO_ADD_WITNESS ", or choose 1 replica",
+                   *disk_class ? " of the class " : "", disk_class);
 }
 
 void allocation_refuse(struct operation *op, int err)
@@ -186,15 +185,15 @@ void allocation_refuse(struct operation *op, int err)
     else if (err == -ENODEV && label->disk_class[0])
         operation_fail(
             op, 409, "too_few_hosts",
-            "too few hosts or racks have a usable disk of the class %s for %u replica%s; see "
-            "`qbd disk list`, and add disks or choose another class",
+            "too few hosts or racks have a usable disk of the class %s for %u replica%s; " SEE_DISKS
+            ", and add disks or choose another class",
             label->disk_class, n, n == 1 ? "" : "s");
     else if (err == -ENODEV)
         operation_fail(
             op, 409, "too_few_hosts",
             "it needs disks on %u hosts, most of them usable, and there are too few hosts; add or "
             "start hosts%s",
-            n, is_new ? ", or choose fewer --replicas" : "");
+            n, is_new ? ", or " DO_LOWER_REPLICAS : "");
     else if (err == -EMFILE)
         operation_fail(
             op, 507, "no_space",

@@ -28,7 +28,7 @@ void operation_fail(struct operation *op, unsigned status, const char *code, con
 static void on_deadline(struct timer *timer)
 {
     struct operation *op = container_of(timer, struct operation, deadline);
-    operation_fail(op, 503, "unavailable", "%s; see `qbd status`",
+    operation_fail(op, 503, "unavailable", "%s; " SEE_STATUS,
                    op->change.group ? op->change.why.text : op->why.text);
 }
 
@@ -150,8 +150,7 @@ static void on_snapshots(struct snapshots_query *q, int err, const uint64_t *spa
         resume(op);
     else
         operation_fail(op, 503, "unavailable",
-                       "no replica of %s answers with its snapshots; see `qbd status`",
-                       managed_name(v));
+                       "no replica of %s answers with its snapshots; " SEE_STATUS, managed_name(v));
 }
 
 void operation_fetch_snapshots(struct operation *op, const struct managed_volume *v,
@@ -230,7 +229,7 @@ void operation_change(struct operation *op, int (*edit)(struct change *c, struct
     assert(op->volume && edit);
     struct managed_volume *v = op->volume;
     if (!managed_has_label(v)) {
-        operation_fail(op, 503, "unavailable", "no disk reports it; see `qbd status`");
+        operation_fail(op, 503, "unavailable", "no disk reports it; " SEE_STATUS);
         return;
     }
     if (managed_label(v)->level > LEVEL_MAX) {

@@ -4,6 +4,7 @@
 #ifndef QBD_MANAGER_API_OPERATION_H
 #define QBD_MANAGER_API_OPERATION_H
 
+#include "base/api/remedy.h"
 #include "base/tls/pki.h"
 #include "manager/api/request.h"
 #include "manager/control/rules.h"
@@ -15,6 +16,7 @@
 void api_reply(struct api_request *rq, unsigned status, json_t *json);
 /* Replies when the handler's changes of the catalog are durable, or with outcome_unknown. */
 void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *json);
+/* The message may name remedies (base/api/remedy.h). */
 void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
     PRINTF_LIKE(4, 5);
 

@@ -29,9 +29,9 @@ void api_fail(struct api_request *rq, unsigned status, const char *code, const c
 
     /* This replaces control characters, which may come from the request. */
     TEXT_SET(why.text, why.text);
-    api_reply(
-        rq, status,
-        json_pack("{s{ss so}}", "error", "code", code, "message", json_lossy_string(why.text)));
+    json_t *error = json_pack("{ss}", "code", code);
+    remedy_put(error, "message", why.text);
+    api_reply(rq, status, json_pack("{so}", "error", error));
 }
 
 /* ---- arguments ---- */
@@ -84,9 +84,8 @@ bool request_check_stored(struct api_request *rq, int err)
 {
     if (err < 0)
         api_fail(rq, 507, "no_space",
-                 "the catalog is full (%u records); delete unused volumes with --now, and remove "
-                 "the disks "
-                 "that are gone",
+                 "the catalog is full (%u records); " DO_DESTROY_VOLUMES
+                 " if they are unused, and remove the disks that are gone",
                  CATALOG_BLOCKS);
     return err == 0;
 }
@@ -121,8 +120,7 @@ static struct managed_volume *find_volume(struct api_request *rq, const char *id
     struct managed_volume *v = managed_find(rq->manager, group_key_parse(id));
     if (v && v->record.state == RECORD_LIVE)
         return v;
-    api_fail(rq, 404, "not_found", "there is no volume with the id %.64s; see `qbd volume list`",
-             id);
+    api_fail(rq, 404, "not_found", "there is no volume with the id %.64s; " SEE_VOLUMES, id);
     return NULL;
 }
 
@@ -181,7 +179,7 @@ struct inventory_node *request_disk(struct api_request *rq, const char *text, bo
     }
 
     if (!found)
-        api_fail(rq, 404, "not_found", "there is no disk %.64s; see `qbd disk list`", text);
+        api_fail(rq, 404, "not_found", "there is no disk %.64s; " SEE_DISKS, text);
     return found;
 }
 

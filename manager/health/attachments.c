@@ -31,7 +31,7 @@ static const struct trouble {
      "the device service does not keep a device of nbd-client on this host, so it will fail when "
      "the front end restarts",
      "Run `qbd cluster start` on that host. If the problem stays, connect the device again without "
-     "`-C` and `-nonetlink`. `qbd attach --list` names it."},
+     "`-C` and `-nonetlink`. " SEE_ATTACHMENTS " there to find it."},
 };
 
 static bool is_silent_since(const struct health_input *in, uint64_t ns)
@@ -180,11 +180,11 @@ static void check_attachment(const struct health_input *in, const struct label *
     else if (strcmp(state, "host_down") == 0)
         problems_add(
             p, HEALTH_WARNING, "attached_host_down", host,
-            advice_format("Start %s, or check its network%s. To use a volume on another host, run "
-                          "`qbd attach --force VOLUME` there, which fences all other hosts. To "
-                          "fence only this host, run `qbd detach VOLUME --host %s --force`.",
-                          host, has_polled_frontend(in, host) ? "" : " and its service qbd-renew",
-                          host)
+            advice_format(
+                "Start %s, or check its network%s. To use a volume on another host, " DO_TAKE_OVER
+                " there, which fences all other hosts. To fence only this host, " DO_FENCE_A_VOLUME
+                ".",
+                host, has_polled_frontend(in, host) ? "" : " and its service qbd-renew", host)
                 .s,
             "this host is down or cut off, and still has volumes attached");
 

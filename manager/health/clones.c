@@ -107,8 +107,8 @@ void health_check_bases(const struct health_input *in, struct verdict *v, struct
                          "read the blocks that they have not written");
         else if (may_fail < 0)
             problems_add(p, HEALTH_ERROR, "base_unavailable", name,
-                         "Bring back the disks of the origin. If it was deleted with --force, "
-                         "restore the clones from a backup.",
+                         "Bring back the disks of the origin. If it was deleted by force, restore "
+                         "the clones from a backup.",
                          "no replica of the origin of clones answers with all its data, so they "
                          "cannot read the blocks that they have not written");
 

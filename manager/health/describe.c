@@ -361,7 +361,7 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
             list_voter(part, &v.copy[i]);
     } while (verdict_next_part(in, &v));
 
-    json_decref(problems_finish(&scratch));
+    problems_free(&scratch);
     return parts;
 }
 

@@ -57,20 +57,22 @@ static void check_impairment(const struct health_input *in, const struct invento
     struct health_disk marks = disk_marks(in, disk);
 
     if (state == DISK_SLOW)
-        problems_add(p, HEALTH_WARNING, "disk_slow", name,
-                     advice_format("Check the drive, and what else uses it. If it stays slow, "
-                                   "replace it with `qbd rebuild %s`.",
-                                   name)
-                         .s,
-                     "this disk is much slower than the others (over %u ms for a write), so it "
-                     "gets no new replicas",
-                     SYMPTOM_SLOW_MS / 2);
+        problems_add(
+            p, HEALTH_WARNING, "disk_slow", name,
+            advice_format(
+                "Check the drive, and what else uses it. If it stays slow, " DO_REBUILD_DISK
+                " to replace it.",
+                name)
+                .s,
+            "this disk is much slower than the others (over %u ms for a write), so it "
+            "gets no new replicas",
+            SYMPTOM_SLOW_MS / 2);
     else if (state == DISK_UNRELIABLE)
         problems_add(
             p, HEALTH_WARNING, "disk_unreliable", name,
             advice_format(
-                "Read its log and the kernel log. If you have removed the cause, run `qbd disk "
-                "drain %s --cancel`. Otherwise replace it with `qbd rebuild %s`.",
+                "Read its log and the kernel log. If you have removed the cause, " DO_CANCEL_DRAIN
+                ". Otherwise " DO_REBUILD_DISK " to replace it.",
                 name, name)
                 .s,
             "this disk has failed %" PRIu32 " times, so it gets no new replicas; the last time, %s",
@@ -124,17 +126,18 @@ void health_check_full(const struct health_input *in, const struct inventory_nod
                      health_advice_for_witness_disk(disk).s,
                      "this disk has no space for new writes");
     else if (json_number_or(json_object_get(disk->status.json, "store"), "shards_at_capacity", 0))
-        problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
-                     advice_format("%sIf its file system has room, run `qbd disk grow %s` on %s. "
-                                   "Otherwise delete snapshots, delete or "
-                                   "trim volumes, or add a disk with `qbd disk add DRIVE`.",
-                                   users, disk->node.name, disk->node.host)
-                         .s,
-                     "this disk has no space for new writes, because it has reached its capacity");
+        problems_add(
+            p, HEALTH_WARNING, "disk_full", disk->node.name,
+            advice_format(
+                "%sIf its file system has room, " DO_GROW_DISK
+                " on %s. Otherwise delete snapshots, delete or trim volumes, or " DO_ADD_DISK ".",
+                users, disk->node.name, disk->node.host)
+                .s,
+            "this disk has no space for new writes, because it has reached its capacity");
     else
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      advice_format("%sFree space on its file system, delete snapshots, delete or "
-                                   "trim volumes, or add a disk with `qbd disk add DRIVE`.",
+                                   "trim volumes, or " DO_ADD_DISK ".",
                                    users)
                          .s,
                      "this disk has no space for new writes");
@@ -150,8 +153,9 @@ static bool affects(const struct scrub_findings *f, uint64_t group)
 
 void health_check_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p)
 {
-    static const char advice[] = "Start all disks and run `qbd scrub --now`. Overwrite the blocks "
-                                 "that it still lists with data from a backup, and scrub again.";
+    static const char advice[] =
+        "Start all disks and " DO_SCRUB
+        ". Overwrite the blocks that it still lists with data from a backup, and scrub again.";
 
     if (affects(&disk->status.unrepaired, group))
         problems_add(p, HEALTH_WARNING, "blocks_damaged", disk->node.name, advice,

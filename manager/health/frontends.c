@@ -12,8 +12,8 @@
 static const char fix_others[] =
     "Fix the other problems first. If there are none, read the front end's log.";
 static const char fix_or_limit[] =
-    "Fix the other problems first. If a network or a disk is saturated, see `qbd top`, and limit a "
-    "volume with `qbd volume set NAME bandwidth-limit RATE`. Otherwise read the front end's log.";
+    "Fix the other problems first. If a network or a disk is saturated, see `qbd top`, "
+    "and " DO_LIMIT_BANDWIDTH " to limit a volume. Otherwise read the front end's log.";
 
 /* ---- reports ---- */
 
@@ -290,9 +290,8 @@ static struct advice advice_for_abandoned(const struct health_input *in, const s
 
     if (n && label_find_attachment(label, n->node.host, NULL) &&
         health_host_is_down(in, n->node.host))
-        fence =
-            advice_format("To continue without that host, run `qbd detach %s --host %s --force`. ",
-                          label->name, n->node.host);
+        fence = advice_format("To continue without that host, " DO_FENCE_HOST ". ", label->name,
+                              n->node.host, v->lead->id);
 
     return advice_format("%sStart the front end, or connect the clients to another front end. %sIf "
                          "its host is gone for good, remove that host.",

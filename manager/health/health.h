@@ -145,14 +145,20 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
                        uint32_t *ret_total);
 json_t *health_disks(const struct health_input *in);
 json_t *health_hosts(const struct health_input *in);
-/* Returns true if the client host with this entry of the book may manage volumes. The host's record
- * names the entry, so the right ends with the key. */
-bool health_key_manages_volumes(const struct host_record *host, const struct node *key);
 
+struct stop_verdict {
+    const char *host;
+    bool ok;
+    struct advice message;
+    /* The volumes that would have no majority. The names live as long as the input. */
+    uint64_t n_volumes;
+    const char *volume[PROBLEM_VOLUMES_NAMED];
+};
 /* Says whether every volume and the catalog keep a majority without this host and those under
- * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,
- * `volume_count`, and some of those volumes' names in `volumes`. It also describes the host's
- * clients (openapi.json). They do not affect `ok`, because they may never disconnect. */
+ * maintenance, and no other host is restarting. The host's clients do not affect `ok`, because they
+ * may never disconnect. */
+struct stop_verdict health_judge_stop(const struct health_input *in, const char *host);
+/* Returns that verdict and the host's clients, as the route ok-to-stop does (openapi.json). */
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
 
 /* The clients that may get I/O errors when a front end stops, as two arrays of texts. */
@@ -180,14 +186,14 @@ const char *health_drive_fault(const struct health_input *in, const struct inven
  * probably left such a vacancy in this group, or NULL. */
 const struct inventory_node *health_vacated_disk(const struct health_input *in,
                                                  const struct membership *m);
-/* Returns a string that names another host whose turn to stop excludes this host, or NULL. */
-json_t *health_turn_obstacle(const struct health_input *in, const char *host);
+/* Returns a text that names another host whose turn to stop excludes this host, or "". */
+struct advice health_turn_obstacle(const struct health_input *in, const char *host);
 /* Returns true if another host is restarting. */
 bool health_awaits_turn(const struct health_input *in, const char *host);
-/* Returns a string that names a daemon of the host that is not up, or counts its members that are
- * catching up. Returns NULL if there is neither. Lost disks do not count, nor do those in `down`,
+/* Returns a text that names a daemon of the host that is not up, or counts its members that are
+ * catching up. Returns "" if there is neither. Lost disks do not count, nor do those in `down`,
  * which is a list of names with commas. */
-json_t *health_host_lag(const struct health_input *in, const char *host, const char *down);
+struct advice health_host_lag(const struct health_input *in, const char *host, const char *down);
 /* Returns only the problems that warn of a cluster that fills up. It checks no volume's health. */
 json_t *health_space_warnings(const struct health_input *in);
 

@@ -139,8 +139,11 @@ void health_check_leftovers(const struct health_input *in, struct problems *p);
 /* ---- remote_clients.c ---- */
 
 /* Sets `remote_clients`, `remote_client_count`, `local_clients` and `warnings` in the result of
- * ok-to-stop. Returns the condition that follows "HOST may stop" in its message, or "". */
-struct advice health_add_clients(const struct health_input *in, const char *host, json_t *verdict);
+ * ok-to-stop. */
+void health_add_clients(const struct health_input *in, const char *host, json_t *verdict);
+/* Returns the condition that follows "HOST may stop", or "". A caller may print only the message of
+ * the verdict, so that names a client too. */
+struct advice health_client_proviso(const struct health_input *in, const char *host);
 /* Returns the message of the note `remote_writers`, or NULL. */
 json_t *health_describe_remote_writers(const struct health_input *in);
 

@@ -192,15 +192,15 @@ static void check_configured_address(const struct inventory_node *n, struct prob
         parse_host_port(n->node.address, &is) < 0 || strcmp(was.host, is.host) == 0)
         return;
 
-    problems_add(p, HEALTH_WARNING, "address_changed", n->node.host,
-                 advice_format("Repair the link that had %s. To keep the new address, run `qbd "
-                               "cluster reconnect MANAGER_ADDRESS --address %s` on %s, which "
-                               "restarts its daemons.",
-                               was.host, is.host, n->node.host)
-                     .s,
-                 "this host has lost its address %s and uses %s, so its replication may run over "
-                 "the wrong network",
-                 was.host, is.host);
+    problems_add(
+        p, HEALTH_WARNING, "address_changed", n->node.host,
+        advice_format("Repair the link that had %s. To keep the new address, " DO_CHANGE_ADDRESS
+                      " on %s, which restarts its daemons.",
+                      was.host, is.host, n->node.host)
+            .s,
+        "this host has lost its address %s and uses %s, so its replication may run over "
+        "the wrong network",
+        was.host, is.host);
 }
 
 /* Warns if the reports of the daemon's host have stopped, because qbd-renew sends them. */

@@ -2,6 +2,8 @@
 /* See host_record.h. */
 #include "manager/health/host_record.h"
 
+#include "base/util/uuid.h"
+
 const struct field host_record_fields[] = {
     {FIELD("key", host_record, name)},
     {FIELD("rack", host_record, rack), .optional = true},
@@ -24,4 +26,11 @@ struct host_record host_record_decode(const json_t *json)
     struct host_record record = {.exists = json != NULL};
     fields_decode(host_record_fields, json, &record);
     return record;
+}
+
+bool host_record_lets_manage_volumes(const struct host_record *host, const struct node *key)
+{
+    char id[37];
+    return key->principal.role == PRINCIPAL_CLIENT && !(key->flags & NODE_REMOVED) &&
+           strcmp(host->manages_volumes, uuid_format(&key->identity, id)) == 0;
 }

@@ -4,6 +4,7 @@
 #ifndef QBD_MANAGER_HEALTH_HOST_RECORD_H
 #define QBD_MANAGER_HEALTH_HOST_RECORD_H
 
+#include "base/proto/cluster.h"
 #include "base/status/fields.h"
 
 /* Says that a host may be down, so that its replicas are not replaced. */
@@ -34,5 +35,8 @@ extern const struct field host_record_fields[];
 
 /* The texts and the JSON in the result belong to `json`, which may be NULL. */
 struct host_record host_record_decode(const json_t *json);
+/* Returns true if the client host with this entry of the book may manage volumes. The host's record
+ * names the entry, so the right ends with the key. */
+bool host_record_lets_manage_volumes(const struct host_record *host, const struct node *key);
 
 #endif

@@ -85,10 +85,9 @@ static void check_client_host(const struct health_input *in, const char *host, s
     json_t *report = json_object_get(in->host_reports, host);
     const char *failure = json_text(json_object_get(report, "findings"), FINDING_BOOK);
     struct advice advice = advice_format(
-        "Start the managers that are down, and the daemons of %s. If that does not help, run `qbd "
-        "cluster reconnect ADDRESS --manager-key KEY` there. On a storage host, `qbd host show "
-        "HOST` prints both values for a host with a manager. If %s is gone, run `qbd host remove "
-        "%s`.",
+        "Start the managers that are down, and the daemons of %s. If that does not "
+        "help, " DO_RECONNECT " there. On a storage host, `qbd host show HOST` prints both values "
+        "for a host with a manager. If %s is gone, " DO_REMOVE_HOST ".",
         host, host, host);
 
     struct host_record record = health_host_record(in, host);

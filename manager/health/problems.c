@@ -2,10 +2,37 @@
 /* A set of problems: see problems.h. */
 #include "manager/health/problems.h"
 
+#include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/must.h"
+#include "base/util/text.h"
 
 #define MESSAGE_BYTES 1200
+#define ADVICE_BYTES 2048
+
+/* The silent disk that a problem is blamed on. */
+struct blame {
+    bool exists;
+    char disk[NAME_MAX_BYTES]; /* "" if only its host explains all volumes. */
+    char host[NAME_MAX_BYTES];
+    struct advice way_out;
+};
+
+struct problem {
+    enum health_level level;
+    char code[NAME_MAX_BYTES], subject[2 * NAME_MAX_BYTES + 4];
+    char summary[MESSAGE_BYTES], advice[ADVICE_BYTES];
+    uint64_t n_volumes, last_volume;
+    char volume[PROBLEM_VOLUMES_NAMED][NAME_MAX_BYTES];
+    /* The parts of the first volume. */
+    uint32_t n_parts, n_affected_parts, last_part;
+    struct blame blame;
+    struct problem *cause;
+    struct problem *first_effect, *next_effect; /* Only while the set is finished. */
+};
 
 const char *health_level_name(enum health_level level)
 {
@@ -33,32 +60,28 @@ void problems_select(struct problems *p, uint64_t id, const char *name)
 }
 
 /* Counts the selected volume for the problem. The problems of a volume are added together, so
- * `last_id` is enough to count it only once. */
-static void add_volume(const struct problems *p, json_t *problem)
+ * `last_volume` is enough to count it only once. */
+static void add_volume(const struct problems *p, struct problem *problem)
 {
-    json_t *last = json_object_get(problem, "last_id");
-    json_t *count = json_object_get(problem, "volume_count");
-    if (!p->volume || json_integer_value(last) == (json_int_t)p->volume_id)
+    if (!p->volume || problem->last_volume == p->volume_id)
         return;
 
-    json_integer_set(last, (json_int_t)p->volume_id);
-    json_integer_set(count, json_integer_value(count) + 1);
-    if (json_integer_value(count) <= PROBLEM_VOLUMES_NAMED)
-        json_array_append_new(json_object_get(problem, "volumes"), json_lossy_string(p->volume));
+    problem->last_volume = p->volume_id;
+    if (problem->n_volumes < PROBLEM_VOLUMES_NAMED)
+        snprintf(problem->volume[problem->n_volumes], NAME_MAX_BYTES, "%s", p->volume);
+    problem->n_volumes++;
 }
 
 /* Counts the affected parts while the problem has only one volume. */
-static void add_part(const struct problems *p, json_t *problem)
+static void add_part(const struct problems *p, struct problem *problem)
 {
-    if (!p->volume || p->n_parts <= 1 || json_number_or(problem, "volume_count", 0) > 1)
+    if (!p->volume || p->n_parts <= 1 || problem->n_volumes > 1)
         return;
 
-    json_t *parts = json_object_get(problem, "parts"), *old = json_object_get(parts, p->volume);
-    if (json_number_or(old, "last", -1) != p->part)
-        json_object_set_new(parts, p->volume,
-                            json_pack("{sI si si}", "count",
-                                      (json_int_t)json_number_or(old, "count", 0) + 1, "total",
-                                      (int)p->n_parts, "last", (int)p->part));
+    if (problem->n_affected_parts == 0 || problem->last_part != p->part)
+        problem->n_affected_parts++;
+    problem->n_parts = p->n_parts;
+    problem->last_part = p->part;
 }
 
 static struct advice key_of(const char *code, const char *subject)
@@ -66,84 +89,88 @@ static struct advice key_of(const char *code, const char *subject)
     return advice_format("%.63s %.131s", code, subject);
 }
 
+static struct problem *find(const struct problems *p, const char *code, const char *subject)
+{
+    const json_t *place = json_object_get(p->index, key_of(code, subject).s);
+    return place ? p->all[json_integer_value(place)] : NULL;
+}
+
 bool problems_have(const struct problems *p, const char *code, const char *subject)
 {
-    return json_object_get(p->by_key, key_of(code, subject).s) != NULL;
+    return find(p, code, subject) != NULL;
 }
 
 bool problems_set_cause(struct problems *p, const char *code, const char *subject,
                         const char *cause_code, const char *cause_subject)
 {
-    json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
-    if (!problem || !problems_have(p, cause_code, cause_subject))
+    struct problem *problem = find(p, code, subject), *cause = find(p, cause_code, cause_subject);
+    if (!problem || !cause)
         return false;
 
-    json_object_set_new(
-        problem, "cause",
-        json_pack("{ss so}", "code", cause_code, "subject", json_lossy_string(cause_subject)));
+    problem->cause = cause;
     return true;
 }
 
 void problems_blame_silence(struct problems *p, const char *code, const char *subject,
                             const struct node *disk, const char *way_out)
 {
-    json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
-    if (problem && !json_object_get(problem, "silence"))
-        json_object_set_new(problem, "silence",
-                            json_pack("{so so so}", "disk", json_lossy_string(disk->name), "host",
-                                      json_lossy_string(disk->host), "way_out",
-                                      json_lossy_string(way_out)));
+    struct problem *problem = find(p, code, subject);
+    if (!problem || problem->blame.exists)
+        return;
+
+    problem->blame = (struct blame){.exists = true, .way_out = advice_format("%s", way_out)};
+    TEXT_SET(problem->blame.disk, disk->name);
+    TEXT_SET(problem->blame.host, disk->host);
 }
 
 const char *problems_blamed_host(const struct problems *p, const char *code, const char *subject)
 {
-    const json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
-    return json_text(json_object_get(problem, "silence"), "host");
+    const struct problem *problem = find(p, code, subject);
+    return problem && problem->blame.exists ? problem->blame.host : "";
 }
 
 void problems_narrow_blame(struct problems *p, const char *code, const char *subject,
                            const struct node *disk)
 {
-    json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
-    json_t *silence = json_object_get(problem, "silence");
+    struct problem *problem = find(p, code, subject);
+    if (problem && !disk)
+        problem->blame.exists = false;
+    else if (problem && strcmp(problem->blame.disk, disk->name) != 0)
+        problem->blame.disk[0] = '\0';
+}
 
-    if (!disk)
-        json_object_del(problem, "silence");
-    else if (silence && !json_text_is(silence, "disk", disk->name))
-        json_put_text(silence, "disk", "");
+static struct problem *insert(struct problems *p, const char *code, const char *subject)
+{
+    struct problem *problem = must_calloc(1, sizeof *problem);
+    snprintf(problem->code, sizeof problem->code, "%s", code);
+    snprintf(problem->subject, sizeof problem->subject, "%s", subject);
+
+    if (!p->index)
+        p->index = json_object();
+    json_object_set_new_nocheck(p->index, key_of(code, subject).s, json_integer((json_int_t)p->n));
+    p->all = must_realloc(p->all, (p->n + 1) * sizeof(struct problem *));
+    return p->all[p->n++] = problem;
 }
 
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...)
 {
-    char message[MESSAGE_BYTES];
-    struct advice key = key_of(code, subject);
-    if (!p->by_key)
-        p->by_key = json_object();
-
     /* A known problem keeps its first description. Only its level can rise. */
-    json_t *problem = json_object_get(p->by_key, key.s);
+    struct problem *problem = find(p, code, subject);
     if (!problem) {
-        int used = snprintf(message, sizeof message, "%.131s%s", subject, *subject ? ": " : "");
+        problem = insert(p, code, subject);
+        snprintf(problem->advice, sizeof problem->advice, "%s", advice);
+
         va_list ap;
         va_start(ap, fmt);
-        vsnprintf(message + used, sizeof message - (size_t)used, fmt, ap);
+        vsnprintf(problem->summary, sizeof problem->summary, fmt, ap);
         va_end(ap);
-
-        problem =
-            json_pack("{s:s, s:s, s:o, s:o, s:o, s:i, s:[], s:i, s:{}}", "level",
-                      health_level_name(level), "code", code, "subject", json_lossy_string(subject),
-                      "message", json_lossy_string(message), "advice", json_lossy_string(advice),
-                      "volume_count", 0, "volumes", "last_id", 0, "parts");
-        json_put_text(problem, "summary", message + used);
-        json_object_set_new_nocheck(p->by_key, key.s, problem);
-    } else if (level == HEALTH_ERROR) {
-        json_string_set(json_object_get(problem, "level"), health_level_name(level));
     }
 
     add_volume(p, problem);
     add_part(p, problem);
     p->n_added++;
+    problem->level = level > problem->level ? level : problem->level;
     p->level = level > p->level ? level : p->level;
     p->volume_level = level > p->volume_level ? level : p->volume_level;
 }
@@ -169,136 +196,140 @@ void problems_add_bad_key(struct problems *p, const char *subject, const char *b
                      "its health is unknown, because its status has no valid '%s'", bad_key);
 }
 
-/* Ends the message with the affected volumes, as in " (volumes a, b, c, d, e and 7 more)" or
- * " (volume a in 3 of 32 parts)". The summary gets only the number of parts. */
-static void name_volumes(json_t *problem)
-{
-    char text[MESSAGE_BYTES + (PROBLEM_VOLUMES_NAMED + 2) * 2 * NAME_MAX_BYTES];
-    int64_t count = json_number_or(problem, "volume_count", 0);
-    size_t i;
-    json_t *name;
-    if (count == 0)
-        return;
-
-    size_t used = (size_t)snprintf(text, sizeof text, "%s (volume%s",
-                                   json_text_or(problem, "message", ""), count > 1 ? "s" : "");
-    json_array_foreach(json_object_get(problem, "volumes"), i, name) {
-        json_t *parts = json_object_get(json_object_get(problem, "parts"), json_string_value(name));
-        used += (size_t)snprintf(text + used, sizeof text - used, "%s %.63s", i ? "," : "",
-                                 json_string_value(name));
-
-        int n_affected = (int)json_number_or(parts, "count", 0);
-        int n_parts = (int)json_number_or(parts, "total", 0);
-        if (count == 1 && n_affected < n_parts) {
-            struct advice share = advice_format("in %d of %d parts", n_affected, n_parts);
-            used += (size_t)snprintf(text + used, sizeof text - used, " %s", share.s);
-            json_object_set_new(problem, "summary",
-                                json_sprintf("%s (%s)", json_text(problem, "summary"), share.s));
-        }
-    }
-
-    if (count > PROBLEM_VOLUMES_NAMED)
-        used += (size_t)snprintf(text + used, sizeof text - used, " and %lld more",
-                                 (long long)(count - PROBLEM_VOLUMES_NAMED));
-    snprintf(text + used, sizeof text - used, ")");
-    json_put_text(problem, "message", text);
-}
-
-/* Returns the problem that this one follows from, or NULL. */
-static json_t *find_cause(const struct problems *p, const json_t *problem)
-{
-    const json_t *cause = json_object_get(problem, "cause");
-    return json_object_get(p->by_key,
-                           key_of(json_text(cause, "code"), json_text(cause, "subject")).s);
-}
-
 /* Makes the problem of a silent host or disk the cause of a problem that was blamed on it. */
-static void link_to_silence(struct problems *p, json_t *problem)
+static void link_to_silence(const struct problems *p, struct problem *problem)
 {
-    static const struct {
-        const char *code, *subject;
-    } causes[] = {{"host_closed", "host"},
-                  {"host_down", "host"},
-                  {"disk_gone", "disk"},
-                  {"disk_down", "disk"}};
-    const json_t *silence = json_object_get(problem, "silence");
-    bool is_linked = false;
-    for (size_t i = 0; silence && !is_linked && i < ARRAY_LEN(causes); i++)
-        is_linked = problems_set_cause(p, json_text(problem, "code"), json_text(problem, "subject"),
-                                       causes[i].code, json_text(silence, causes[i].subject));
+    const struct blame *blame = &problem->blame;
 
     /* A host that waits for the others has lost nothing, and its advice names the next step. */
-    json_t *cause = is_linked ? find_cause(p, problem) : NULL;
-    const char *way_out = json_text(silence, "way_out");
-    if (!cause || !*way_out || json_text_is(cause, "code", "host_closed"))
+    struct problem *closed = find(p, "host_closed", blame->host);
+    if (closed) {
+        problem->cause = closed;
+        return;
+    }
+
+    struct problem *cause = find(p, "host_down", blame->host);
+    cause = cause ? cause : find(p, "disk_gone", blame->disk);
+    cause = cause ? cause : find(p, "disk_down", blame->disk);
+    if (!cause)
         return;
 
     /* Many problems can have the same cause, and its advice needs each way out only once. */
-    if (!json_object_get(cause, "ways_out"))
-        json_object_set_new(cause, "ways_out", json_array());
-    json_t *added = json_object_get(cause, "ways_out");
-    if (json_has_text(added, way_out))
-        return;
-
-    json_array_append_new(added, json_string(way_out));
-    json_object_set_new(cause, "advice", json_sprintf("%s%s", json_text(cause, "advice"), way_out));
+    problem->cause = cause;
+    size_t used = strlen(cause->advice);
+    if (!strstr(cause->advice, blame->way_out.s))
+        snprintf(cause->advice + used, sizeof cause->advice - used, "%s", blame->way_out.s);
 }
 
-static bool is_error(const json_t *problem)
+static void link_causes(struct problems *p)
 {
-    return json_text_is(problem, "level", health_level_name(HEALTH_ERROR));
+    for (size_t i = 0; i < p->n; i++)
+        if (p->all[i]->blame.exists)
+            link_to_silence(p, p->all[i]);
+
+    /* This goes backward, so that the effects of a cause keep their order. */
+    for (size_t i = p->n; i-- > 0;) {
+        struct problem *effect = p->all[i], *cause = effect->cause;
+        if (cause) {
+            effect->next_effect = cause->first_effect;
+            cause->first_effect = effect;
+        }
+    }
 }
 
-/* `effects` maps the key of each cause to an array. */
-static void add_effect(json_t *effects, const json_t *cause, json_t *effect)
+/* Returns words such as "in 3 of 32 parts" if only some parts of one volume are affected, or "". */
+static struct advice describe_parts(const struct problem *problem)
 {
-    struct advice key = key_of(json_text(cause, "code"), json_text(cause, "subject"));
-    if (!json_object_get(effects, key.s))
-        json_object_set_new_nocheck(effects, key.s, json_array());
-    json_array_append(json_object_get(effects, key.s), effect);
+    if (problem->n_volumes != 1 || problem->n_affected_parts >= problem->n_parts)
+        return (struct advice){""};
+    return advice_format("in %u of %u parts", problem->n_affected_parts, problem->n_parts);
 }
 
-/* Appends the problem and its effects to one of the arrays. */
-static void append_with_effects(json_t *cause, json_t *effects, json_t *errors, json_t *warnings)
+/* Returns words such as " (volumes a, b, c, d, e and 7 more)", or "". */
+static struct advice describe_volumes(const struct problem *problem)
 {
-    bool has_error = is_error(cause);
-    for (size_t i = 0; i < json_array_size(effects); i++)
-        has_error |= is_error(json_array_get(effects, i));
+    uint64_t n = problem->n_volumes;
+    struct advice names = {""}, parts = describe_parts(problem);
+    if (n == 0)
+        return names;
 
-    json_array_append(has_error ? errors : warnings, cause);
-    json_array_extend(has_error ? errors : warnings, effects);
+    for (uint64_t i = 0; i < min_u64(n, PROBLEM_VOLUMES_NAMED); i++)
+        names = advice_format("%s%s%s", names.s, i ? ", " : "", problem->volume[i]);
+    if (n > PROBLEM_VOLUMES_NAMED)
+        names = advice_format("%s and %" PRIu64 " more", names.s, n - PROBLEM_VOLUMES_NAMED);
+    return advice_format(" (volume%s %s%s%s)", n > 1 ? "s" : "", names.s, *parts.s ? " " : "",
+                         parts.s);
+}
+
+/* Returns a Problem (openapi.json). */
+static json_t *encode(const struct problem *problem)
+{
+    const struct problem *cause = problem->cause;
+    char text[sizeof problem->subject + MESSAGE_BYTES + sizeof(struct advice) + 2];
+    json_t *o = json_object(), *volumes = json_array();
+
+    json_put_text(o, "level", health_level_name(problem->level));
+    json_put_text(o, "code", problem->code);
+    json_put_text(o, "subject", problem->subject);
+    snprintf(text, sizeof text, "%s%s%s%s", problem->subject, *problem->subject ? ": " : "",
+             problem->summary, describe_volumes(problem).s);
+    json_put_text(o, "message", text);
+    remedy_put(o, "advice", cause && problem->blame.exists ? cause->advice : problem->advice);
+
+    for (uint64_t i = 0; i < min_u64(problem->n_volumes, PROBLEM_VOLUMES_NAMED); i++)
+        json_array_append_new(volumes, json_lossy_string(problem->volume[i]));
+    json_put_count(o, "volume_count", problem->n_volumes);
+    json_object_set_new(o, "volumes", volumes);
+
+    struct advice parts = describe_parts(problem);
+    snprintf(text, sizeof text, "%s (%s)", problem->summary, parts.s);
+    json_put_text(o, "summary", *parts.s ? text : problem->summary);
+
+    if (cause)
+        json_object_set_new(o, "cause",
+                            json_pack("{ss so}", "code", cause->code, "subject",
+                                      json_lossy_string(cause->subject)));
+    return o;
+}
+
+static bool has_error(const struct problem *cause)
+{
+    for (const struct problem *effect = cause->first_effect; effect; effect = effect->next_effect)
+        if (effect->level == HEALTH_ERROR)
+            return true;
+    return cause->level == HEALTH_ERROR;
+}
+
+/* Appends the causes that have an error among their effects, or the others, with the effects. */
+static void append_causes(const struct problems *p, bool with_error, json_t *array)
+{
+    for (size_t i = 0; i < p->n; i++) {
+        const struct problem *cause = p->all[i];
+        if (cause->cause || has_error(cause) != with_error)
+            continue;
+
+        json_array_append_new(array, encode(cause));
+        for (const struct problem *e = cause->first_effect; e; e = e->next_effect)
+            json_array_append_new(array, encode(e));
+    }
 }
 
 json_t *problems_finish(struct problems *p)
 {
-    json_auto_t *effects = json_object(), *warnings = json_array();
-    json_t *all = json_array(), *problem;
-    const char *key;
-    json_object_foreach(p->by_key, key, problem)
-        link_to_silence(p, problem);
+    json_t *array = json_array();
+    link_causes(p);
+    append_causes(p, true, array);
+    append_causes(p, false, array);
+    problems_free(p);
+    return array;
+}
 
-    json_object_foreach(p->by_key, key, problem) {
-        const json_t *cause = find_cause(p, problem);
-        if (cause && json_object_get(problem, "silence"))
-            json_put_text(problem, "advice", json_text(cause, "advice"));
-        if (cause)
-            add_effect(effects, cause, problem);
-
-        name_volumes(problem);
-
-        /* These keys are only for the set's own use. */
-        json_object_del(problem, "silence");
-        json_object_del(problem, "ways_out");
-        json_object_del(problem, "last_id");
-        json_object_del(problem, "parts");
-    }
-
-    json_object_foreach(p->by_key, key, problem)
-        if (!find_cause(p, problem))
-            append_with_effects(problem, json_object_get(effects, key), all, warnings);
-    json_array_extend(all, warnings);
-
-    json_decref(p->by_key);
-    p->by_key = NULL;
-    return all;
+void problems_free(struct problems *p)
+{
+    while (p->n > 0)
+        free(p->all[--p->n]);
+    free(p->all);
+    json_decref(p->index);
+    p->all = NULL;
+    p->index = NULL;
 }

@@ -4,6 +4,7 @@
 #ifndef QBD_MANAGER_HEALTH_PROBLEMS_H
 #define QBD_MANAGER_HEALTH_PROBLEMS_H
 
+#include "base/api/remedy.h"
 #include "base/proto/cluster.h"
 #include "base/status/status.h"
 
@@ -17,7 +18,9 @@ enum health_level {
 
 /* A zeroed struct is an empty set. */
 struct problems {
-    json_t *by_key;
+    struct problem **all;
+    size_t n;
+    json_t *index;           /* A code and a subject -> the place in `all`. */
     enum health_level level; /* That of the worst problem. */
     uint64_t n_added;        /* Counts the calls of problems_add(). */
     bool covers_cluster;     /* The figures in a message are sums over all volumes. */
@@ -33,7 +36,7 @@ const char *health_level_name(enum health_level level);
 
 /* Attributes the following problems to this volume. `name` is not copied, and may be NULL. */
 void problems_select(struct problems *p, uint64_t id, const char *name);
-/* `subject` is the name of a daemon or a host, or "". */
+/* `subject` is the name of a daemon or a host, or "". The advice may name remedies. */
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...) PRINTF_LIKE(6, 7);
 /* Says that the problems since the volume had the level `before` leave it available. */
@@ -61,6 +64,8 @@ void problems_add_bad_key(struct problems *p, const char *subject, const char *b
 /* Returns the problems as an array, and frees the set's memory. Each cause directly precedes its
  * effects. The errors and their causes come first. */
 json_t *problems_finish(struct problems *p);
+/* Frees the set's memory, for a caller that needs only the levels. */
+void problems_free(struct problems *p);
 
 struct advice {
     char s[768];

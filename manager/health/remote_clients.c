@@ -103,11 +103,16 @@ static const struct inventory_node *frontend_of_host(const struct inventory *inv
     return NULL;
 }
 
-struct advice health_add_clients(const struct health_input *in, const char *host, json_t *verdict)
+static const struct daemon_status *status_of(const struct inventory_node *frontend)
 {
     static const struct daemon_status no_status;
+    return frontend && frontend->up ? &frontend->status : &no_status;
+}
+
+void health_add_clients(const struct health_input *in, const char *host, json_t *verdict)
+{
     const struct inventory_node *n = frontend_of_host(in->inventory, host);
-    const struct daemon_status *s = n && n->up ? &n->status : &no_status;
+    const struct daemon_status *s = status_of(n);
     const char *gap = n ? find_gap(n) : NULL;
 
     json_auto_t *writers = json_array();
@@ -128,8 +133,14 @@ struct advice health_add_clients(const struct health_input *in, const char *host
     if (!gap && s->reports_local_clients)
         json_object_set_new(verdict, "local_clients", list_local_clients(s));
     json_object_set_new(verdict, "warnings", warnings);
+}
 
-    /* A caller may print only the message, so the message names a client too. */
+struct advice health_client_proviso(const struct health_input *in, const char *host)
+{
+    const struct inventory_node *n = frontend_of_host(in->inventory, host);
+    const struct daemon_status *s = status_of(n);
+    const char *gap = n ? find_gap(n) : NULL;
+
     if (status_count_listed_clients(s) > 0) {
         const struct remote_client *first = status_listed_client(s, 0);
         return advice_format(" only after you have disconnected %s %s from volume %s",

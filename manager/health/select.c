@@ -26,7 +26,7 @@ enum health_level health_volume_level(const struct health_input *in,
     struct problems scratch = {0};
     struct verdict v;
     health_check_volume(in, g, &scratch, &v);
-    json_decref(problems_finish(&scratch));
+    problems_free(&scratch);
     return v.level;
 }
 
@@ -127,7 +127,7 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
         if (matches_group(in, s, g, &scratch))
             all[n++] = (struct match){g->membership.label.name, g->id, g, 0};
     }
-    json_decref(problems_finish(&scratch));
+    problems_free(&scratch);
 
     for (uint32_t i = 0; i < in->n_missing; i++)
         if (matches_missing(in, s, &in->missing[i]))

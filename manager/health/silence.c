@@ -20,13 +20,12 @@ struct obstacle_text health_obstacle_text(enum fit fit)
              "Add a disk of that class on a host that has no working replica of the volume."},
         [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
                            "Add a disk in a rack that has no replica of the volume."},
-        [FIT_DRAINING] = {"it is drained",
-                          "Run `qbd disk drain DISK --cancel` for it, or add another disk."},
+        [FIT_DRAINING] = {"it is drained", DO_CANCEL_A_DRAIN ", or add another disk."},
         [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
         [FIT_SUSPECT] = {"it is slow or unreliable",
                          "Add another disk on its host or on a new one."},
         [FIT_MAINTENANCE] = {"its host is under maintenance",
-                             "Run `qbd host maintenance HOST off` for its host."},
+                             DO_END_A_MAINTENANCE " after the work."},
         [FIT_NO_ROOM] = {"it has too little room, and its other replicas fit nowhere else",
                          "Free space there, or add a disk on its host or on a new one."},
     };
@@ -40,10 +39,9 @@ static const char *advice_for_class(struct plan_obstacle o)
         [PLAN_CLASS_NONE] = "",
         [PLAN_CLASS_INNOCENT] = "",
         [PLAN_CLASS_STOPS_HEALING] =
-            (" Or run `qbd volume set NAME heal-on-any-class on`, so that only the lost replica "
-             "uses another class until its own has room."),
-        [PLAN_CLASS_STOPS_DRAIN] =
-            " Or move the whole volume with `qbd volume set NAME class CLASS`.",
+            (" Or " DO_HEAL_ON_ANY_CLASS
+             ", so that only the lost replica uses another class until its own has room."),
+        [PLAN_CLASS_STOPS_DRAIN] = " Or " DO_CHANGE_CLASS " to move the whole volume.",
         [PLAN_CLASS_AWAITS_COPY] =
             (" A replica that is on another class meanwhile then moves by itself. If you have "
              "changed the class of its disk, change it back, or give the other disks and the "
@@ -62,8 +60,9 @@ struct advice health_obstacle_remedy(struct plan_obstacle o)
 {
     if (o.class_part == PLAN_CLASS_IS_GONE)
         return advice_format(
-            "If the class was renamed, run `qbd volume set NAME class CLASS` with the new name. "
-            "Otherwise add disks of the class that `qbd volume show NAME` names.");
+            "If the class was renamed, " DO_CHANGE_CLASS
+            ", and give the new name. Otherwise add disks of the volume's class (" SEE_ITS_VOLUME
+            ").");
     if (o.class_part == PLAN_CLASS_AWAITS_COPY && o.fit < FIT_SAME_RACK)
         return advice_format(
             "Add a disk of the volume's class on a host that has no replica on that class.%s",
@@ -103,8 +102,8 @@ static struct advice describe_obstacle(const struct health_input *in, struct pla
     if (health_host_is_down(in, host))
         return advice_format("%s. Bring the host back, or add a host with a disk%s.%s", cause,
                              of_class, advice_for_class(o));
-    return advice_format("%s. Add a disk%s on %s with `qbd disk add DRIVE`, or add a host.%s",
-                         cause, of_class, host, advice_for_class(o));
+    return advice_format("%s. " DO_ADD_DISK_ON ", or add a host.%s%s", cause, host,
+                         *of_class ? " The disk must be of their class." : "", advice_for_class(o));
 }
 
 static struct advice describe_unplaced(const struct health_input *in, struct plan_outlook o,
@@ -159,7 +158,7 @@ static struct advice advice_for_maintenance(const struct health_input *in, const
                              health_advice_for_daemons(in, host, "").s);
 
     return advice_format("The host is under maintenance, so its replicas are not replaced. "
-                         "Afterward, run `qbd host maintenance %s off`.",
+                         "Afterward, " DO_END_MAINTENANCE ".",
                          host);
 }
 
@@ -250,15 +249,15 @@ static struct advice advice_for_host(const struct health_input *in, const char *
         sum.obstacle = o.obstacle.fit > sum.obstacle.fit ? o.obstacle : sum.obstacle;
 
         if (!disk_marks(in, n).lost)
-            rebuild = advice_format("`qbd rebuild %s`%s and ", n->node.name,
-                                    rebuild.s[0] ? ", the same for its other disks," : "");
+            rebuild = advice_format(DO_REBUILD_DISK "%s and ", n->node.name,
+                                    rebuild.s[0] ? ", do the same for its other disks," : "");
         disk = n;
     }
 
     if (disk && disk_marks(in, disk).maintenance)
         return advice_for_maintenance(in, host);
     return advice_format(
-        "%s%s If the host is lost, %srun %s`qbd host remove %s`.",
+        "%s%s If the host is lost, %s%s" DO_REMOVE_HOST ".",
         health_advice_for_daemons(in, host, "Check its power, its network and its daemons.").s,
         describe_healing(in, sum, host, disk ? time_to_healing_ns(in, disk) : 0).s,
         is_blocked(sum) ? "then " : "", rebuild.s, host);
@@ -305,7 +304,7 @@ static struct advice advice_for_disk(const struct health_input *in,
     /* If healing is blocked, the sentence before names the remedy, and the rebuild must follow it.
      */
     struct plan_outlook o = outlook_of(in, disk);
-    return advice_format("%s%s If the disk is lost, %s run `qbd rebuild %s`.",
+    return advice_format("%s%s If the disk is lost, %s " DO_REBUILD_DISK ".",
                          health_advice_for_daemons(in, host, check.s).s,
                          describe_healing(in, o, host, time_to_healing_ns(in, disk)).s,
                          is_blocked(o) ? "then" : "replace it and", name);
@@ -315,24 +314,20 @@ struct advice health_advice_for_lost_disk(const struct health_input *in,
                                           const struct inventory_node *disk)
 {
     struct plan_outlook o = outlook_of(in, disk);
-    struct advice rebuild = advice_format(
-        "`qbd rebuild %s`, which waits for the new replicas and removes the disk", disk->node.name);
+    struct advice rebuild = advice_format(DO_FINISH_REBUILD, disk->node.name);
 
     if (is_blocked(o))
-        return advice_format("%s Then run %s.", describe_unplaced(in, o, disk->node.host).s,
-                             rebuild.s);
-    return advice_format("Run %s.", rebuild.s);
+        return advice_format("%s Then %s.", describe_unplaced(in, o, disk->node.host).s, rebuild.s);
+    return advice_format("%s.", rebuild.s);
 }
 
 /* Adds the problem of a host whose daemons run, but wait for the other hosts before they serve. */
 static void add_closed_host(const struct inventory_node *n, struct problems *p)
 {
-    struct advice advice = advice_format(
-        "Start the hosts that do not answer, and switch removed hosts off. If most hosts stay "
-        "down, "
-        "run `qbd cluster start --minority` on %s. If they were replaced, run `qbd cluster "
-        "reconnect ADDRESS --manager-key SHA256` there.",
-        n->node.host);
+    struct advice advice = advice_format("Start the hosts that do not answer, and switch removed "
+                                         "hosts off. If most hosts stay down, " DO_START_MINORITY
+                                         " on %s. If they were replaced, " DO_RECONNECT " there.",
+                                         n->node.host);
     problems_add(p, HEALTH_WARNING, "host_closed", n->node.host, advice.s, "%s", n->why.text);
 }
 

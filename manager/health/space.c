@@ -13,9 +13,8 @@
 #define ROWS_FOR_CREDIT 64u
 
 static const char make_room[] =
-    "Add a disk with `qbd disk add DRIVE`, or delete snapshots, or trim "
-    "volumes, or delete them with --now. If "
-    "other files fill the file systems of the disks, free space there.";
+    DO_ADD_DISK ", or delete snapshots, or trim volumes, or " DO_DESTROY_VOLUMES
+                ". If other files fill the file systems of the disks, free space there.";
 
 bool health_shard_lacks_rows(const struct shard_summary *s)
 {
@@ -152,8 +151,8 @@ static struct advice users_of_bytes(const struct health_input *in,
         text = advice_format("On %s, the largest volume is %s with %s. ", disk->node.name,
                              data.largest, units_size(data.of_largest).s);
     if (held.largest)
-        text = advice_format("%sThere, the snapshots of %s hold %s (see `qbd snapshot list`). ",
-                             text.s, held.largest, units_size(held.of_largest).s);
+        text = advice_format("%sThere, the snapshots of %s hold %s (" SEE_SNAPSHOTS "). ", text.s,
+                             held.largest, units_size(held.of_largest).s, held.largest);
     if (data.of_trash + held.of_trash > 0)
         text = advice_format("%sThe trash holds %s. ", text.s,
                              units_size(data.of_trash + held.of_trash).s);
@@ -176,14 +175,12 @@ static struct advice advice_for(const struct health_input *in, const struct inve
 
     if (resource == RESOURCE_ROWS)
         return advice_format(
-            "Each 256 MiB of a volume that ever held data takes a row. %sDelete "
-            "volumes with --now, or run `qbd disk grow %s` with a larger --capacity "
-            "on %s, or add a disk with `qbd disk add DRIVE`. Trims do not help.",
+            "Each 256 MiB of a volume that ever held data takes a row. %s" DO_DESTROY_VOLUMES
+            ", or " DO_RAISE_CAPACITY " on %s, or " DO_ADD_DISK ". Trims do not help.",
             most.s, name, disk->node.host);
     return advice_format(
         "Each part of a volume takes a place, even if it is empty, and %s has parts "
-        "of %" PRIu32 " volume%s. %sDelete volumes with --now, or add a disk with "
-        "`qbd disk add DRIVE`. Trims do not help.",
+        "of %" PRIu32 " volume%s. %s" DO_DESTROY_VOLUMES ", or " DO_ADD_DISK ". Trims do not help.",
         name, u.n, u.n == 1 ? "" : "s", most.s);
 }
 

@@ -282,18 +282,19 @@ static void check_former_members(const struct health_input *in, struct problems 
         if (!f->obstacle) {
             problems_add(p, HEALTH_ERROR, "log_diverged", f->disk,
                          "Its replica is kept until you decide. To switch the volume to those "
-                         "writes, stop using it and run `qbd recover --volume NAME --given-up`; "
-                         "its present data is then kept instead. To discard them, see `qbd orphan "
-                         "list` and run `qbd orphan delete ID`.",
+                         "writes, stop using it and " DO_RECOVER_GIVEN_UP
+                         "; its present data is then kept instead. To discard them, " SEE_ORPHANS
+                         " and " DO_DELETE_AN_ORPHAN ".",
                          "a recovery has given this disk up, and it may have acknowledged writes "
                          "that the recovered volume lacks");
             continue;
         }
-        problems_add(p, HEALTH_WARNING, "former_replica_kept", f->disk,
-                     "Keep this disk running, and solve the other problems first. It takes no new "
-                     "copy of the volume meanwhile. To give up the replica "
-                     "and its blocks, see `qbd orphan list` and run `qbd orphan delete ID`.",
-                     "a former replica is not deleted, because %s", f->obstacle);
+        problems_add(
+            p, HEALTH_WARNING, "former_replica_kept", f->disk,
+            "Keep this disk running, and solve the other problems first. It takes no new copy of "
+            "the volume meanwhile. To give up the replica and its blocks, " SEE_ORPHANS
+            " and " DO_DELETE_AN_ORPHAN ".",
+            "a former replica is not deleted, because %s", f->obstacle);
     }
     problems_select(p, 0, NULL);
 }
@@ -347,8 +348,8 @@ static void check_healing(const struct health_input *in, struct problems *p)
 {
     if (in->heal_pause != PLAN_PAUSE_NONE && !health_host_explains_pause(in))
         problems_add(p, HEALTH_WARNING, "healing_paused", "",
-                     "Check the power and the network. Run `qbd rebuild DISK` for each "
-                     "disk that is really lost.",
+                     "Check the power and the network. If a disk is really lost, " DO_REBUILD_A_DISK
+                     ".",
                      "automatic healing is paused, because %s", health_pause_text(in->heal_pause));
 
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
@@ -371,14 +372,14 @@ static void check_orphans(const struct health_input *in, struct problems *p)
 {
     if (in->n_orphans > 0)
         problems_add(p, HEALTH_WARNING, "orphans", "",
-                     "Run `qbd orphan list` to see them. Start the missing disks of those that you "
-                     "need, and remove the others with `qbd orphan delete ID`.",
+                     SEE_ORPHANS ". Start the missing disks of those that you need. For each of "
+                                 "the others, " DO_DELETE_AN_ORPHAN ".",
                      "replicas that belong to no known volume take space: %" PRIu32, in->n_orphans);
 
     if (in->n_orphan_pins > 0)
         problems_add(p, HEALTH_WARNING, "orphan_pins", "",
-                     "Start all disks. If the clones are gone for good, see `qbd orphan list` and "
-                     "run `qbd orphan delete ID`.",
+                     "Start all disks. If the clones are gone for good, " SEE_ORPHANS
+                     " and " DO_DELETE_AN_ORPHAN ".",
                      "snapshots are kept for clones that no disk reports: %" PRIu32,
                      in->n_orphan_pins);
 }
@@ -398,10 +399,10 @@ static void check_unreadable(const json_t *mirror, struct problems *p)
         bool is_promoted = json_text_is(mirror, "role", "primary");
         const char *advice =
             is_promoted
-                ? "Overwrite the ranges that `qbd mirror list` shows. Older snapshots may have the "
-                  "data. The warning ends about a minute later."
-                : "Run `qbd status` at the primary, and repair or overwrite the data there. `qbd "
-                  "mirror list` shows the ranges. Older snapshots here may have the data.";
+                ? "Overwrite the ranges (" SEE_MIRRORS
+                  "). Older snapshots may have the data. The warning ends about a minute later."
+                : SEE_STATUS " at the primary, and repair or overwrite the data there. " SEE_MIRRORS
+                             " for the ranges. Older snapshots here may have the data.";
         problems_add(p, HEALTH_WARNING, "mirror_unreadable", volume, advice,
                      "the %s could not read %" PRIu64 " bytes at offset %" PRIu64
                      "%s, so reads of them fail at this site too; all other data has arrived",
@@ -417,8 +418,8 @@ static void check_mirror_room(const json_t *mirror, const char *subject, struct 
     if (outage_bytes <= room_bytes)
         return;
     problems_add(p, HEALTH_WARNING, "mirror_too_small", subject,
-                 "Add a disk with `qbd disk add DRIVE`, free space, or lower --keep of its "
-                 "schedules. Otherwise a long outage costs history, or stops the mirror.",
+                 DO_ADD_DISK ", free space, or let its schedules keep fewer snapshots. Otherwise a "
+                             "long outage costs history, or stops the mirror.",
                  "the secondary of %s has room for a round of %s, but its history shows that an "
                  "outage of two days may need %s",
                  json_text(mirror, "name"), units_size(room_bytes).s, units_size(outage_bytes).s);
@@ -437,37 +438,38 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
 
         if (json_text_is(m, "state", "two_primaries"))
             problems_add(p, HEALTH_ERROR, "mirror_two_primaries", first,
-                         "Stop the applications at the site that you give up, and run `qbd mirror "
-                         "demote` there. A snapshot keeps its writes.",
+                         "Stop the applications at the site that you give up, and " DO_DEMOTE
+                         " there. A snapshot keeps its writes.",
                          "this site and site %s are both the primary of %s, so nothing is mirrored",
                          json_text(m, "site"), name);
         else if (json_text_is(m, "state", "behind"))
             problems_add(p, HEALTH_WARNING, "mirror_behind", first,
-                         "Remove the cause, and the mirror continues by itself. `qbd mirror list` "
-                         "shows the lag at each site.",
+                         "Remove the cause, and the mirror continues by itself. " SEE_MIRRORS
+                         " for the lag at each site.",
                          "the mirror of %s is behind: %s", name, json_text(m, "error"));
         else if (*json_text(m, "way_back_error"))
             problems_add(p, HEALTH_WARNING, "mirror_no_way_back", first,
-                         "Run `qbd cluster token --role site` at the other site, and `qbd site "
-                         "add` here with that token and a working address. `qbd mirror list` must "
-                         "show the same volumes at both sites.",
+                         DO_CREATE_SITE_TOKEN
+                         " at the other site, and " DO_ADD_A_SITE
+                         " here with that token and a working address. The mirror must have the "
+                         "same volumes at both sites (" SEE_MIRRORS ").",
                          "after a switch, this site could not fetch %s: %s", name,
                          json_text(m, "way_back_error"));
 
         if (paused && json_text_is(m, "role", "secondary"))
-            problems_add(
-                p, HEALTH_WARNING, "mirror_paused", paused,
-                "Run `qbd volume undelete` at the site that has deleted it, or destroy it "
-                "there. If you have added it only here, run `qbd mirror add` with the "
-                "same list at the primary. Until then, its copy and its history stay as they are.",
-                "the mirror with site %s pauses for volume %s, because that was deleted "
-                "or has had no round since it was added; a promotion leaves it out",
-                json_text(m, "site"), paused);
+            problems_add(p, HEALTH_WARNING, "mirror_paused", paused,
+                         DO_UNDELETE_VOLUME " at the site that has deleted it, or destroy it "
+                                            "there. If you have added it only here, " DO_ADD_MIRROR
+                                            " with the same list at the primary. Until then, its "
+                                            "copy and its history stay as they are.",
+                         "the mirror with site %s pauses for volume %s, because that was deleted "
+                         "or has had no round since it was added; a promotion leaves it out",
+                         json_text(m, "site"), paused);
 
         if (diverged)
             problems_add(
                 p, HEALTH_WARNING, "mirror_diverged", first,
-                "Clone the snapshot to rescue what you need, and then run `qbd snapshot delete`.",
+                "Clone the snapshot to rescue what you need, and then " DO_DELETE_A_SNAPSHOT ".",
                 "%s@%s keeps writes that the other site may never have received", name,
                 json_string_value(diverged));
 
@@ -499,16 +501,16 @@ static json_t *check_schedules(const struct health_input *in, struct problems *p
         problems_select(p, strtoull(json_text_or(s, "volume_id", "0"), NULL, 10), volume);
         if (strcmp(state, "failed") == 0)
             problems_add(p, HEALTH_WARNING, "schedule_failed", "",
-                         "Remove the cause. The schedule tries again by itself, and `qbd schedule "
-                         "list` shows the error of each schedule. If a target is full, `qbd backup "
-                         "list` shows what it holds, and a lower --keep-backups frees space.",
+                         "Remove the cause. The schedule tries again by itself. " SEE_SCHEDULES
+                         " for the error of each schedule. If a target is full, " SEE_BACKUPS
+                         ", and let the schedule keep fewer backups.",
                          "the schedule %s of %s has failed: %s", name, volume,
                          json_text_or(s, "error", ""));
         else
             problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
-                         "Check `qbd schedule list`. If the schedule waits for a mirror, follow "
-                         "the advice for that mirror. If it does not catch up otherwise, choose a "
-                         "longer interval, a higher rate or a faster target.",
+                         SEE_SCHEDULES ". If the schedule waits for a mirror, follow the advice "
+                                       "for that mirror. If it does not catch up otherwise, choose "
+                                       "a longer interval, a higher rate or a faster target.",
                          "the schedule %s of %s is overdue: %s", name, volume,
                          json_text_or(s, "error", ""));
     }

@@ -22,10 +22,10 @@ static struct advice advice_to_recover(const struct verdict *v)
     const char *way_out = is_catalog(v) ? "" : advice_to_export;
 
     if (verdict_is_coded(v))
-        return advice_format(
-            "One disk has only half of the data. If a second one still has its fragments, even in "
-            "quarantine, start it and run `qbd recover --volume %s`. Otherwise restore a backup.%s",
-            v->lead->membership.label.name, way_out);
+        return advice_format("One disk has only half of the data. If a second one still has its "
+                             "fragments, even in quarantine, start it and " DO_RECOVER_VOLUME
+                             ". Otherwise restore a backup.%s",
+                             v->lead->membership.label.name, way_out);
 
     /* The best survivor is the complete copy with the longest log. */
     for (unsigned i = 0; i < v->n_voters; i++) {
@@ -45,10 +45,11 @@ static struct advice advice_to_recover(const struct verdict *v)
                              way_out);
 
     const struct label *label = &v->lead->membership.label;
-    struct advice from = advice_format("--from %s ", best->name);
-    return advice_format("If their data cannot be restored, check what a recovery would lose: run "
-                         "`qbd recover %s--volume %s`.",
-                         layout_count_groups(label) == 1 ? from.s : "", label->name);
+    struct advice recover = layout_count_groups(label) == 1
+                                ? advice_format(DO_RECOVER_FROM, best->name, label->name)
+                                : advice_format(DO_RECOVER_VOLUME, label->name);
+    return advice_format("If their data cannot be restored, check what a recovery would lose: %s.",
+                         recover.s);
 }
 
 /* Counts the voters that do not answer this inventory, but that a front end can use. */
@@ -107,7 +108,7 @@ static void add_catalog_unavailable(const struct health_input *in, const struct 
     /* Without a leader, no operator can declare those disks lost. */
     static const char or_recover[] =
         " If a majority of the catalog's disks is lost, no manager can lead; first check what a "
-        "recovery would lose: run `qbd recover --catalog`.";
+        "recovery would lose: " DO_RECOVER_CATALOG ".";
     problems_add(p, HEALTH_WARNING, "catalog_unavailable", "",
                  is_lost ? advice_to_recover(v).s : advice_format("%s%s", bring_back, or_recover).s,
                  "the catalog has no majority, so no manager can lead");
@@ -126,8 +127,8 @@ static void add_no_space(struct problems *p)
 {
     enum health_level level = p->volume_level;
     problems_add(p, HEALTH_ERROR, "no_space", "",
-                 "Make room on the disks that the other problems name: delete snapshots, or "
-                 "run `qbd volume delete NAME --now`. Or add a disk with `qbd disk add DRIVE`.",
+                 "Make room on the disks that the other problems name: delete snapshots, "
+                 "or " DO_DESTROY_A_VOLUME ". Or " DO_ADD_DISK ".",
                  "no space: writes that need space fail with ENOSPC, or wait if they are a "
                  "guest's");
     problems_keep_available(p, level);
@@ -219,7 +220,7 @@ static void check_divergence(const struct verdict *v, const struct copy *c, stru
     enum health_level level = p->volume_level;
     /* If the replica has described the problem, this only raises its level. */
     problems_add(p, is_catalog(v) ? HEALTH_WARNING : HEALTH_ERROR, "log_diverged", c->name,
-                 "Keep its data, and run `qbd volume show NAME` to see the next step.",
+                 "Keep its data, and " SEE_ITS_VOLUME " for the next step.",
                  "its log contradicts that of another replica");
 
     problems_keep_available(p, level);
@@ -258,7 +259,7 @@ static uint32_t undescribed_flags(const struct verdict *v)
 
 static void check_undescribed(uint32_t flags, struct problems *p)
 {
-    static const char advice[] = "Run `qbd volume show NAME` to see the cause.";
+    static const char advice[] = SEE_ITS_VOLUME " for the cause.";
     if ((flags & MEMBER_CLIENTS_WAIT) && p->volume_level < HEALTH_ERROR)
         problems_add(p, HEALTH_ERROR, "requests_wait", "", advice,
                      "a front end reports that requests wait or fail");
@@ -276,10 +277,11 @@ static void check_rewrite(const struct health_input *in, const struct verdict *v
     const char *verb = l->rewrite == LABEL_REWRITE_ROLLBACK ? "rollback" : "flatten";
 
     if (why)
-        problems_add(
-            p, HEALTH_ERROR, "job_stalled", "",
-            advice_format("Remove the cause, or run `qbd volume %s %s --cancel`.", verb, l->name).s,
-            "the %s of %s makes no progress, because %s", verb, l->name, why);
+        problems_add(p, HEALTH_ERROR, "job_stalled", "",
+                     advice_format("Remove the cause, or " DO_CANCEL_REWRITE ".", verb, l->name,
+                                   v->group->id)
+                         .s,
+                     "the %s of %s makes no progress, because %s", verb, l->name, why);
 }
 
 /* Returns true if too few voters can read the block. A coded group needs two readable fragments of
@@ -311,9 +313,9 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
 
             enum health_level level = p->volume_level;
             problems_add(p, HEALTH_ERROR, "data_unreadable", "",
-                         advice_format("Start all disks and run `qbd scrub --now`, which lists all "
-                                       "such blocks. Overwrite them with data from a backup%s, or "
-                                       "delete the snapshot that has them.",
+                         advice_format("Start all disks and " DO_SCRUB
+                                       ", which lists all such blocks. Overwrite them with data "
+                                       "from a backup%s, or delete the snapshot that has them.",
                                        verdict_is_coded(v) ? ", in aligned writes of 8 KiB" : "")
                              .s,
                          "no replica can read the block at byte %" PRId64 " of %s%s%s",
@@ -459,11 +461,10 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
 
 void health_add_missing(const struct health_input *in, struct problems *p)
 {
-    problems_add(
-        p, HEALTH_ERROR, "volume_missing", "",
-        "Bring back its disks. If they are lost, run `qbd volume delete --force NAME`. If only "
-        "some parts are lost, `qbd recover --volume NAME --zero-lost` keeps the others.",
-        "no disk that answers has a replica");
+    problems_add(p, HEALTH_ERROR, "volume_missing", "",
+                 "Bring back its disks. If they are lost, " DO_GIVE_UP_A_VOLUME
+                 ". If only some parts are lost, " DO_RECOVER_REST ", which keeps the others.",
+                 "no disk that answers has a replica");
     health_blame_silence(in, NULL, "volume_missing", "", p);
 }
 

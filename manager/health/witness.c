@@ -6,7 +6,7 @@
 #include "base/proto/disk_class.h"
 
 #define FORECAST_MAX_S (365.0 * 86400)
-#define ACCEPT_ONE_COPY " If you accept a single copy, run `qbd volume set NAME replicas 1`."
+#define ACCEPT_ONE_COPY " If you accept a single copy, " DO_KEEP_ONE_COPY "."
 
 bool health_is_witness_disk(const struct health_input *in, const struct inventory_node *disk)
 {
@@ -17,9 +17,9 @@ bool health_is_witness_disk(const struct health_input *in, const struct inventor
 /* A witness holds only recent writes, so the advice for other disks does not apply. */
 struct advice health_advice_for_witness_disk(const struct inventory_node *disk)
 {
-    return advice_format("The witnesses on %s free their space when both copies are up to date. "
-                         "To gain time, make room on its file system, and run `qbd disk grow %s "
-                         "--force` on %s, which pauses its volumes.",
+    return advice_format("The witnesses on %s free their space when both copies are up to date. To "
+                         "gain time, make room on its file system, and " DO_FORCE_GROWTH
+                         " on %s, which pauses its volumes.",
                          disk->node.name, disk->node.name, disk->node.host);
 }
 
@@ -155,9 +155,10 @@ static const struct copy *find_absent(const struct verdict *v)
 
 static struct advice advice_for_lost(const struct copy *c)
 {
-    return advice_format("The manager replaces %s if another disk can take its place. Otherwise "
-                         "add a disk on %s with `qbd disk add DRIVE`, or add a host.",
-                         c->name, c->disk->node.host);
+    return advice_format(
+        "The manager replaces %s if another disk can take its place. Otherwise " DO_ADD_DISK_ON
+        ", or add a host.",
+        c->name, c->disk->node.host);
 }
 
 static struct advice advice_for_absent(const struct copy *c)
@@ -167,8 +168,8 @@ static struct advice advice_for_absent(const struct copy *c)
     if (copy_catches_up(c))
         return advice_format("%s %s to catch up.", copy_is_full(c) ? "Make room for" : "Wait for",
                              c->name);
-    return advice_format("Bring %s back. If it is lost, add a disk with `qbd disk add DRIVE` or a "
-                         "server, and run `qbd rebuild %s`.",
+    return advice_format("Bring %s back. If it is lost, " DO_ADD_DISK
+                         " or a server, and " DO_REBUILD_DISK ".",
                          c->name, c->name);
 }
 
@@ -275,9 +276,10 @@ static void add_witness_down(const struct copy *witness, struct problems *p)
     struct advice advice =
         witness->state == COPY_LOST
             ? advice_for_lost(witness)
-            : advice_format("Bring %s back. If it is lost, add a disk on a third host, and run "
-                            "`qbd rebuild %s`.",
-                            witness->name, witness->name);
+            : advice_format(
+                  "Bring %s back. If it is lost, add a disk on a third host, and " DO_REBUILD_DISK
+                  ".",
+                  witness->name, witness->name);
 
     problems_add(p, HEALTH_WARNING, "witness_down", witness->name, advice.s,
                  "this witness does not work; there are two copies, but one more failure stops "

@@ -80,9 +80,9 @@ static void take_bearer(struct http_request *r, const char *authorization)
         is_printable(authorization, len))
         TEXT_SET(r->bearer, authorization + strlen(BEARER));
     else
-        http_request_fail(r, 401, "token_unknown",
-                          "the Authorization header must be Bearer and a token from qbd cluster "
-                          "token --role viewer");
+        http_request_fail(
+            r, 401, "token_unknown",
+            "the Authorization header must be Bearer and a token with the role viewer");
 }
 
 /* Other programs on the same host set cookies too, so all that do not fit are ignored. */

@@ -190,11 +190,10 @@ static bool take_entry(struct api_request *rq, const struct applicant *a, enum p
 
     if (!a->replaces && check_name(m->book, a->request.name, &why) < 0) {
         api_fail(rq, 409, "name_taken", "%s; %s", why.text,
-                 role == PRINCIPAL_NBD ? "choose another name"
-                 : !tokens_host_history(m->book, a->request.name).exists
-                     ? "join with another --name"
-                     : "join with another --name, or create the token with "
-                       "--name if this host was reinstalled");
+                 role == PRINCIPAL_NBD                                   ? "choose another name"
+                 : !tokens_host_history(m->book, a->request.name).exists ? DO_JOIN_AS_ANOTHER
+                                                                         : DO_JOIN_AS_ANOTHER
+                     ", or " DO_NAME_THE_TOKEN " if this host was reinstalled");
         return false;
     }
 
@@ -244,8 +243,7 @@ static bool token_admits(struct api_request *rq, const struct token_record *toke
     if (!storage && !json_text_is(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
     else if (token->role != TOKEN_STORAGE && (storage || token->role != TOKEN_CLIENT))
-        api_fail(rq, 403, "forbidden",
-                 "this is a token for a %s; create one with qbd cluster token --role %s",
+        api_fail(rq, 403, "forbidden", "this is a token for a %s; " DO_CREATE_TOKEN,
                  token->role_name, json_text(rq->body, "role"));
     else if (tokens_uses_left(token) == 0 && !repeats)
         api_fail(
@@ -253,13 +251,13 @@ static bool token_admits(struct api_request *rq, const struct token_record *toke
             "the token was already used by the host %s; create a new one with qbd cluster token",
             token->used_by);
     else if (*required_name && strcmp(required_name, name) != 0)
-        api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s",
-                 required_name, required_name);
+        api_fail(rq, 403, "forbidden", "this token is for the host %s; " DO_JOIN_AS, required_name,
+                 required_name);
     else if (!*required_name && is_new &&
              rights_name_is_promised(rq->manager, name, token->role == TOKEN_CLIENT))
         api_fail(rq, 403, "forbidden",
-                 "the name %s may give access to a volume, so it needs a token of its own; create "
-                 "one with qbd cluster token --role %s --name %s",
+                 "the name %s may give access to a volume, so it needs a token of its "
+                 "own; " DO_CREATE_NAMED_TOKEN,
                  name, json_text(rq->body, "role"), name);
     else
         return !repeats || rights_check_rate(rq, name);
@@ -291,9 +289,8 @@ static bool check_reinstallation(struct api_request *rq, const struct token_reco
                   !principal_find(m->book, &a->key, &(struct node){0});
 
     if (a->replaces && host.is_storage && !storage)
-        api_fail(rq, 403, "forbidden",
-                 "%s is a storage host; create its token with qbd cluster token --name %s", name,
-                 name);
+        api_fail(rq, 403, "forbidden", "%s is a storage host; " DO_CREATE_NAMED_TOKEN, name,
+                 "storage", name);
     else if (a->replaces && host_answers(m->inventory, name))
         api_fail(rq, 409, "name_taken",
                  "the cluster already has a host named %s, which still runs; run qbd cluster stop "
@@ -513,8 +510,7 @@ static void sign_operator_key(struct api_request *rq, struct applicant *a, const
                   json_pack("{s:s, s:o}", "role", a->request.kind->unit, "certificate",
                             json_copy(certificate)));
     else
-        api_fail(rq, 503, "unavailable",
-                 "%s cannot record the operator key of %s now; see qbd status",
+        api_fail(rq, 503, "unavailable", "%s cannot record the operator key of %s now; " SEE_STATUS,
                  rq->manager->self.name, host->name);
 }
 

@@ -167,8 +167,7 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
 
     if (is_full(rq->catalog) || token_record_save(rq->catalog, hash.id, &record) < 0) {
         api_fail(rq, 507, "no_space",
-                 "the catalog has no room for another token; remove one with qbd cluster token "
-                 "--revoke");
+                 "the catalog has no room for another token; " DO_REVOKE_TOKEN);
         return;
     }
 
@@ -199,7 +198,8 @@ void route_create_token(struct api_request *rq)
         api_fail(rq, 400, "invalid",
                  "only a token for a host or a site can have a name; " NAME_RULE);
     else if (role == TOKEN_SITE && !name)
-        api_fail(rq, 400, "invalid", "a token for a site needs the name of that site; add --name");
+        api_fail(rq, 400, "invalid",
+                 "a token for a site needs the name of that site; " DO_NAME_THE_TOKEN);
     else if (n_uses < 1 || n_uses > USES_MAX)
         api_fail(rq, 400, "invalid", "a token can admit 1 to %d hosts", USES_MAX);
     else if (json_object_get(rq->body, "uses") && (is_bearer(role) || (name && n_uses > 1)))
@@ -227,8 +227,7 @@ void route_list_tokens(struct api_request *rq)
 void route_revoke_token(struct api_request *rq)
 {
     if (!token_record_get(rq->catalog, rq->argument).exists) {
-        api_fail(rq, 404, "not_found",
-                 "no token has this id; qbd cluster token --list shows the ids");
+        api_fail(rq, 404, "not_found", "no token has this id; " SEE_TOKENS);
         return;
     }
     if (proposal_store(rq, TOKEN_KIND, rq->argument, NULL))
@@ -263,7 +262,6 @@ void route_check_token(struct api_request *rq)
     if (is_bearer(record.role))
         api_reply(rq, 200, describe(&record));
     else
-        api_fail(
-            rq, 403, "forbidden",
-            "this token can only join a host; create one with qbd cluster token --role viewer");
+        api_fail(rq, 403, "forbidden", "this token can only join a host; " DO_CREATE_TOKEN,
+                 "viewer");
 }

@@ -164,7 +164,7 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     struct verdict v;
     struct problems scratch = {0};
     health_check_volume(p->in, g, &scratch, &v);
-    json_decref(problems_finish(&scratch));
+    problems_free(&scratch);
 
     json_t *described = health_volume(p->in, g, true);
     put(p, METRIC_VOLUME_HEALTH, &labels, v.level);
@@ -217,7 +217,7 @@ static void put_volumes(struct page *p)
             all[n++] = (struct ranked){inv->groups[i], v.level, v.leased};
         }
     }
-    json_decref(problems_finish(&problems));
+    problems_free(&problems);
 
     /* The volumes with problems come first, and then those in use, so the limit spares them. */
     qsort(all, n, sizeof *all, compare_ranks);

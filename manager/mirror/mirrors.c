@@ -635,8 +635,8 @@ static json_t *find_cause(const struct manager *m, const struct mirror_record *r
         return json_string(error);
 
     if (!*site)
-        return json_string("it is a secondary without a mirror; run `qbd mirror add`, run `qbd "
-                           "mirror promote --force`, or delete it");
+        return json_string("it is a secondary without a mirror; add its mirror, promote it by "
+                           "force, or delete it");
     if (sends && *record->peer_error)
         return json_sprintf("site %s reports: %s", site, record->peer_error);
     if (!sends && !site_record_get(m->term.catalog, site).exists)
@@ -645,8 +645,8 @@ static json_t *find_cause(const struct manager *m, const struct mirror_record *r
     if (!is_behind)
         return json_null();
     if (is_active) /* The rounds may be too slow, or may only be catching up after an outage. */
-        return json_string("a round is making progress; if the mirror stays behind, raise --every "
-                           "with `qbd mirror add`, or the rate with `qbd site set`");
+        return json_string("a round is making progress; if the mirror stays behind, raise its "
+                           "interval, or the site's rate");
     return json_sprintf(sends ? "site %s does not fetch the changes; run `qbd mirror list` there"
                               : "no data arrives from site %s",
                         site);

@@ -969,12 +969,12 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         [FIT_HAS_MEMBER] = {"the target disk already has a replica of the volume", no_host},
         [FIT_SAME_HOST] = {"two replicas would be on the same host", no_host},
         [FIT_OTHER_CLASS] = {"the target disk is not of the volume's class",
-                             "no other host has a disk of the volume's class; add one, or see "
-                             "class and heal-on-any-class in `qbd volume set --help`"},
+                             "no other host has a disk of the volume's class; add one, or change "
+                             "the volume's property class or heal-on-any-class"},
         [FIT_SAME_RACK] = {"a majority of the replicas would be in the same rack", no_host},
-        [FIT_DRAINING] = {"the target disk is draining",
-                          "the disks that could take it are drained; add a disk, or run `qbd disk "
-                          "drain DISK --cancel`"},
+        [FIT_DRAINING] =
+            {"the target disk is draining",
+             "the disks that could take it are drained; add a disk, or cancel a drain"},
         [FIT_DOWN] = {"the target disk is down", "the disks that could take it are down"},
         [FIT_SUSPECT] = {"the target disk is slow or unreliable",
                          "the disks that could take it are slow or unreliable"},

@@ -59,7 +59,7 @@ static int finish_edit(struct attachment *a, const struct label *before, const s
 static int refuse_exclusive(struct change *c, const char *host)
 {
     return change_refuse(c, -EPERM,
-                         "it is attached exclusively to %s; detach it there, or use --force", host);
+                         "it is attached exclusively to %s; detach it there, or " DO_FORCE, host);
 }
 
 /* Gives the host a token while the host `beside` keeps its own, as the migration of a guest needs.
@@ -77,13 +77,13 @@ static int attach_beside(struct change *c, struct membership *m)
     /* The guest of a fenced host must not escape from the fence by migrating. */
     if (!label_find_attachment(&before, a->beside, NULL))
         return change_refuse(c, -EPERM,
-                             "%s has no token for it, because it is detached or fenced, or "
-                             "shares the volume's token; see `qbd volume show %s`",
+                             "%s has no token for it, because it is detached or fenced, or shares "
+                             "the volume's token; " SEE_VOLUME,
                              a->beside, before.name);
     if (!a->shared && !before.attached_to[0])
         return change_refuse(c, -EPERM,
-                             "%s has attached it with --shared, and it cannot become exclusive "
-                             "while that lasts; add --shared",
+                             "%s has attached it as shared, and it cannot become exclusive while "
+                             "that lasts; " DO_SHARE,
                              a->beside);
 
     for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
@@ -92,9 +92,9 @@ static int attach_beside(struct change *c, struct membership *m)
 
         if (!is_operator)
             return change_refuse(c, -EPERM,
-                                 "it is also attached to %s; detach it there, or run `qbd detach "
-                                 "%s --host %s --force` on a host with disks",
-                                 t.host, before.name, t.host);
+                                 "it is also attached to %s; detach it there, or " DO_FENCE_HOST
+                                 " on a host with disks",
+                                 t.host, before.name, t.host, c->group->id);
 
         label_remove_attachment(&m->label, t.host, manager_draw_token(a->op.manager));
         c->flags |= COMMAND_FORCE;
@@ -120,10 +120,10 @@ static int check_no_sharer(struct change *c, const struct label *l)
         if (strcmp(t.host, a->host) == 0 || book_host_is_removed(a->op.manager->book, t.host))
             continue;
         if (!(l->flags & LABEL_CSI) || client_list_has(label_clients(l), t.host))
-            return change_refuse(
-                c, -EPERM,
-                "%s has attached it with --shared; detach it there, add --shared, or use --force",
-                t.host);
+            return change_refuse(c, -EPERM,
+                                 "%s has attached it as shared; detach it there, " DO_SHARE
+                                 ", or " DO_FORCE,
+                                 t.host);
     }
 
     return 0;
@@ -182,10 +182,10 @@ static int attach(struct change *c, struct membership *m)
         return err;
 
     if (a->op.rq->role < API_CSI && !label_admits_name(&before, a->host))
-        return change_refuse(
-            c, -EACCES,
-            "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks",
-            a->host, before.name, a->host);
+        return change_refuse(c, -EACCES,
+                             "its client list does not admit %s; " DO_ALLOW_CLIENT
+                             " on a host with disks",
+                             a->host, before.name, a->host, c->group->id);
     if (!a->shared && !rights_may_admit(a->op.rq, a->host))
         return change_refuse(c, -EACCES, RIGHTS_ONLY_HOSTS, a->host);
 
@@ -253,9 +253,8 @@ static int detach(struct change *c, struct membership *m)
     struct host_token t;
 
     if (has_other_id(a, &before))
-        return change_refuse(c, -EPERM,
-                             "the attachment of %s has another id; see `qbd volume show %s --json`",
-                             a->host, before.name);
+        return change_refuse(c, -EPERM, "the attachment of %s has another id; " SEE_VOLUME, a->host,
+                             before.name);
 
     /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
     if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), ELEMENT_CSI) > 0)
@@ -271,9 +270,9 @@ static int detach(struct change *c, struct membership *m)
         a->was_found = true;
         TEXT_SET(a->subject, t.host);
     } else if (a->is_only && !a->was_found) {
-        return change_refuse(c, -ENOENT, "%s has no token for it; see `qbd volume show %s`%s",
-                             a->host, before.name,
-                             is_exclusive ? "" : ", or fence all hosts with `qbd attach --force`");
+        return change_refuse(c, -ENOENT, "%s has no token for it; " SEE_VOLUME "%s", a->host,
+                             before.name,
+                             is_exclusive ? "" : ", or " DO_TAKE_OVER ", which fences all hosts");
     } else if (is_exclusive && !a->was_found) {
         /* The request names no present attachment, and no earlier attempt has ended one. */
         if (!a->force && !label_find_attachment(&before, a->host, NULL))
@@ -386,11 +385,10 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
     a->op.change.flags = force ? COMMAND_FORCE : 0;
 
     if (!may_act_for(rq, a->host, force)) {
-        operation_fail(
-            &a->op, 403, "forbidden",
-            "a client host may act only for itself, and without --force; run `qbd detach "
-            "--force %s` on a host with disks",
-            managed_name(v));
+        operation_fail(&a->op, 403, "forbidden",
+                       "a client host may act only for itself, and without force; " DO_FENCE_ALL
+                       " on a host with disks",
+                       managed_name(v), v->id);
         return NULL;
     }
 

@@ -50,7 +50,7 @@ static void on_read(struct snapshot_read *read, int error)
         operation_fail(&c->op, error == ENOENT ? 404 : 503,
                        error == ENOENT ? "not_found" : "unavailable", "%s",
                        error == ENOENT ? "the snapshot was deleted"
-                                       : "no replica can read its map; see `qbd status`");
+                                       : "no replica can read its map; " SEE_STATUS);
         return;
     }
 

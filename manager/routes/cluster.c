@@ -128,9 +128,8 @@ static void check_and_found(struct operation *op)
     else if (n_working && !f->force)
         operation_fail(
             op, 409, "catalog_exists",
-            "the present catalog still has a replica; start its other disks, run `qbd recover "
-            "%s` to keep the settings, or use --force",
-            CATALOG_NAME);
+            "the present catalog still has a replica; start its other disks, " DO_RECOVER_CATALOG
+            " to keep the settings, or " DO_FORCE);
     else if (!disk)
         operation_retry(op, poll_before_founding, "no disk answers");
     else

@@ -108,7 +108,7 @@ static void mark(struct operation *op)
     /* A disk that works must be drained instead, which never reduces the number of copies. */
     if (is_lost(op) && is_sound(op->manager, disk))
         operation_fail(op, 409, "refused",
-                       "it is running and has its data; use `qbd disk drain %s` to empty it",
+                       "it is running and has its data; " DO_DRAIN_DISK " to empty it",
                        disk->node.name);
     else if (dry_run)
         api_reply(rq, 200, progress_describe(op->manager, disk, is_lost(op)));
@@ -171,11 +171,11 @@ static bool check_former_members(struct api_request *rq, const struct inventory_
 
     if (g)
         api_fail(rq, 409, "disk_in_use",
-                 "disk %s may have blocks of volume %s that the other replicas cannot read; %s, or "
-                 "give those blocks up with --force",
+                 "disk %s may have blocks of volume %s that the other replicas cannot read; %s, "
+                 "or " DO_FORCE " to give those blocks up",
                  disk->node.name, managed_name(g->volume),
-                 disk->up ? "wait until `qbd status` shows no former replica"
-                          : "start that disk, wait until `qbd status` shows no former replica");
+                 disk->up ? "wait until the status shows no former replica"
+                          : "start that disk, wait until the status shows no former replica");
     return !g;
 }
 
@@ -217,11 +217,14 @@ bool disks_prepare_removal(struct operation *op, const struct inventory_node *di
         return true;
 
     if (last) {
+        uint64_t id = last->volume->id;
+        struct advice give_up =
+            last->volume->orphan ? advice_format(DO_DELETE_ORPHAN, id)
+                                 : advice_format(DO_GIVE_UP_VOLUME, managed_name(last->volume), id);
         api_fail(rq, 409, "disk_in_use",
                  "disk %s may have the last copy of volume %s, which has no majority; start its "
-                 "disks, use `qbd recover`, or give it up with `qbd %s`",
-                 name, managed_name(last->volume),
-                 last->volume->orphan ? "orphan delete" : "volume delete --force");
+                 "disks, use `qbd recover`, or %s to give it up",
+                 name, managed_name(last->volume), give_up.s);
         return false;
     }
     if (n == 0)

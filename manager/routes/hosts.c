@@ -25,7 +25,7 @@ static bool has_nodes(const struct book *book, const char *host)
 
 static void fail_unknown(struct api_request *rq)
 {
-    api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", rq->argument);
+    api_fail(rq, 404, "not_found", "there is no host %s; " SEE_HOSTS, rq->argument);
 }
 
 /* Returns the changes of the host's record. */
@@ -78,15 +78,14 @@ static void take_turn(struct operation *op)
     bool needs_turn = json_flag(rq->body, "maintenance") && !json_flag(rq->body, "force") &&
                       !host_record_get(op->manager->term.catalog, host).maintenance.is_set &&
                       !health_host_is_down(&v.in, host);
-    json_auto_t *obstacle = needs_turn ? health_turn_obstacle(&v.in, host) : NULL;
+    struct advice obstacle = needs_turn ? health_turn_obstacle(&v.in, host) : (struct advice){""};
     json_auto_t *verdict = health_ok_to_stop(&v.in, host);
     overview_free(&v);
 
     if (!has_nodes(op->manager->book, host))
         fail_unknown(rq);
-    else if (obstacle)
-        api_fail(rq, 409, "refused", "%s; to stop both hosts anyway, add --force",
-                 json_string_value(obstacle));
+    else if (*obstacle.s)
+        api_fail(rq, 409, "refused", "%s; to stop both hosts anyway, " DO_FORCE, obstacle.s);
     else if (expect_verify(rq, json_incref(verdict)))
         store_changes(rq);
 }

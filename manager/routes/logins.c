@@ -283,7 +283,7 @@ void route_add_user(struct api_request *rq)
         api_fail(rq, 400, "invalid", "the role of a user must be operator, csi or viewer");
     else if (user.exists)
         api_fail(rq, 409, "name_taken",
-                 "the user %s exists; `qbd user password %s` sets another password", name, name);
+                 "the user %s exists; to change its password, " DO_SET_PASSWORD, name, name);
     else if (json_object_size(catalog_all(rq->catalog, USER_KIND)) >= USERS_MAX)
         api_fail(rq, 507, "no_space", "a cluster can have at most %u users; delete one first",
                  USERS_MAX);
@@ -295,7 +295,7 @@ static bool request_check_user(struct api_request *rq)
 {
     if (user_record_get(rq->catalog, rq->argument).exists)
         return true;
-    api_fail(rq, 404, "not_found", "there is no user %s; see `qbd user list`", rq->argument);
+    api_fail(rq, 404, "not_found", "there is no user %s; " SEE_USERS, rq->argument);
     return false;
 }
 

@@ -239,7 +239,7 @@ static void on_read(struct snapshot_read *read, int error)
     struct read_share *s = &r->share[read - r->read];
 
     if (error && !read->is_damaged) {
-        operation_fail(&r->op, 503, "unavailable", "%s at byte %" PRIu64 "; see `qbd status`",
+        operation_fail(&r->op, 503, "unavailable", "%s at byte %" PRIu64 "; " SEE_STATUS,
                        error == ENOENT ? "the snapshot was deleted" : "no replica can read it",
                        read->contents.block * BLOCK_SIZE);
         return;

@@ -698,7 +698,7 @@ void route_site_step(struct api_request *rq)
 
     if (!rq->site[0]) {
         api_fail(rq, 403, "forbidden",
-                 "this request needs a token from `qbd cluster token --role site`");
+                 "this request needs the token of a site; " DO_CREATE_SITE_TOKEN);
         return;
     }
 

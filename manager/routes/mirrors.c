@@ -60,7 +60,7 @@ static bool request_site(struct api_request *rq, struct site_record *ret)
 {
     *ret = site_record_get(rq->catalog, rq->argument);
     if (!ret->exists)
-        api_fail(rq, 404, "not_found", "there is no site %s; see `qbd site list`", rq->argument);
+        api_fail(rq, 404, "not_found", "there is no site %s; " SEE_SITES, rq->argument);
     return ret->exists;
 }
 
@@ -109,14 +109,13 @@ void route_add_site(struct api_request *rq)
      * storage host. */
     if (join_token_parse(text, &t) || t.n_keys == 0 || t.storage) {
         api_fail(rq, 400, "invalid",
-                 "the token is not valid; run `qbd cluster token --role site --name NAME` at the "
-                 "other site");
+                 "the token is not valid; " DO_CREATE_NAMED_TOKEN " at the other site", "site",
+                 "?");
     } else if (uuid_equal(&t.cluster, book_cluster(rq->manager->book))) {
         api_fail(rq, 400, "invalid", "this cluster has made the token; add it at the other site");
     } else if (!join_token_parse(stored, &old) && !uuid_equal(&old.cluster, &t.cluster)) {
         api_fail(rq, 409, "name_taken",
-                 "site %s is another cluster; to replace it, run `qbd site remove %s` first", name,
-                 name);
+                 "site %s is another cluster; to replace it, " DO_REMOVE_SITE " first", name, name);
     } else if (request_check_stored(rq, site_record_save(rq->catalog, name, &site))) {
         restart_mirrors_of(rq, name);
         reply_site(rq, name);
@@ -206,7 +205,7 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
     struct mirror_record record = is_deleted ? own : find_by_name(rq, name);
 
     if (record.exists && s->record.exists && strcmp(record.key, s->record.key) != 0)
-        return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
+        return why_set(why, "the volumes belong to different mirrors; " SEE_MIRRORS);
     if (json_object_get(volumes, name))
         return why_set(why, "the list has volume %s twice", name);
 
@@ -215,25 +214,29 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
     s->is_named |= v || !deleted;
     if (is_deleted || (deleted && !v))
         return 0;
-    if (deleted)
+    if (deleted) {
+        struct advice remedy =
+            managed_is_hidden(deleted)
+                ? advice_format(DO_DESTROY_VOLUME, managed_name(deleted), deleted->id)
+                : advice_format(DO_RENAME_VOLUME, managed_name(deleted));
         return why_set(why,
                        "this volume %s is not mirrored, because a mirror keeps the name for a "
-                       "deleted volume; to free the name, run `qbd volume %s %s %s`",
-                       name, managed_is_hidden(deleted) ? "delete" : "rename",
-                       managed_name(deleted), managed_is_hidden(deleted) ? "--now" : "NAME");
+                       "deleted volume; to free the name, %s",
+                       name, remedy.s);
+    }
 
     /* The name may belong to a volume that was lost, or to a secondary that is not created yet. */
     if (v ? strcmp(own.key, record.key) != 0 : *json_text(record.volumes, name) != '\0')
         return why_set(why,
-                       "a mirror knows another volume by the name %s; see `qbd mirror list`, and "
-                       "take that out first",
+                       "a mirror knows another volume by the name %s; " SEE_MIRRORS
+                       ", and take that out first",
                        name);
     if (v && !record.exists && *v->record.new_name)
         return why_set(why, "volume %s is being renamed; try again later", name);
 
     json_put_text(volumes, name, v ? group_key(v->id).text : "");
     if (v && !mirror_volume(rq->manager, &s->listed, name))
-        return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", name);
+        return why_set(why, "volume %s is deleted, or no disk reports it; " SEE_STATUS, name);
     return 0;
 }
 
@@ -272,7 +275,7 @@ static int select_all(struct api_request *rq, struct selection *s, struct why *w
             return -1;
 
     if (!s->is_named)
-        return why_set(why, "volume %s was deleted; see `qbd mirror list`",
+        return why_set(why, "volume %s was deleted; " SEE_MIRRORS,
                        json_string_value(json_array_get(names, 0)));
 
     s->volumes = mirror_volumes(rq->manager, &s->listed);
@@ -291,15 +294,15 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
 
     json_object_foreach(s->listed.volumes, name, id)
         if (!json_object_get(s->record.volumes, name))
-            return why_set(
-                why, "the mirror has no volume %s; leave it out, or run `qbd mirror add`", name);
+            return why_set(why, "the mirror has no volume %s; leave it out, or " DO_ADD_MIRROR,
+                           name);
 
     s->changed.volumes = s->record.volumes;
     s->volumes = mirror_volumes(rq->manager, &s->record);
     if (s->volumes.n == 0 && !s->volumes.missing)
-        return why_set(
-            why,
-            "all volumes of the mirror are paused; undelete one, or run `qbd mirror remove` first");
+        return why_set(why,
+                       "all volumes of the mirror are paused; undelete one, or " DO_REMOVE_MIRROR
+                       " first");
     return 0;
 }
 
@@ -387,16 +390,15 @@ static int check_offer(struct api_request *rq, const struct selection *s, const 
                        struct why *why)
 {
     if (!site_record_get(rq->catalog, site).exists && !has_token_for(rq, site))
-        return why_set(why, "there is no site %s; run `qbd cluster token --role site --name %s`",
-                       site, site);
+        return why_set(why, "there is no site %s; " DO_CREATE_NAMED_TOKEN, site, "site", site);
     if (s->volumes.missing)
-        return why_set(why, "there is no volume %s; to fetch it from site %s, use --from",
+        return why_set(why, "there is no volume %s; to fetch it from site %s, " DO_MIRROR_FROM,
                        s->volumes.missing, site);
 
     for (unsigned i = 0; i < s->volumes.n; i++) {
         unsigned role = managed_label(s->volumes.at[i])->mirror_role;
         if (role != MIRROR_PRIMARY && role != MIRROR_DEMOTED)
-            return why_set(why, "volume %s is a secondary; use --from, or promote it first",
+            return why_set(why, "volume %s is a secondary; " DO_MIRROR_FROM ", or promote it first",
                            managed_name(s->volumes.at[i]));
     }
 
@@ -409,12 +411,12 @@ static int check_fetch(struct api_request *rq, const struct selection *s, const 
                        struct why *why)
 {
     if (!site_record_get(rq->catalog, site).exists)
-        return why_set(why, "there is no site %s; run `qbd site add %s TOKEN`", site, site);
+        return why_set(why, "there is no site %s; " DO_ADD_SITE, site, site);
     for (unsigned i = 0; i < s->volumes.n; i++)
         if (managed_label(s->volumes.at[i])->mirror_role == MIRROR_PRIMARY)
             return why_set(why,
                            "this site has its own volume %s; rename it first. To replace its "
-                           "contents with those of site %s, use --to and then `qbd mirror demote`",
+                           "contents with those of site %s, " DO_MIRROR_TO ", and then " DO_DEMOTE,
                            managed_name(s->volumes.at[i]), site);
     return 0;
 }
@@ -478,7 +480,7 @@ void route_remove_mirror(struct api_request *rq)
 {
     struct mirror_record record = mirror_record_get(rq->catalog, rq->argument);
     if (!record.exists) {
-        api_fail(rq, 404, "not_found", "there is no such mirror; see `qbd mirror list`");
+        api_fail(rq, 404, "not_found", "there is no such mirror; " SEE_MIRRORS);
         return;
     }
     if (!proposal_check(rq, (struct proposal){.kind = MIRROR_KIND, .key = rq->argument}))
@@ -503,20 +505,20 @@ static int set_order(struct api_request *rq, struct selection *s, enum mirror_or
     bool promotes_others = order == ORDER_PROMOTE && s->volumes.n > 0 && *s->record.site;
     if (missing && (!promotes_others || *json_text(s->record.volumes, missing)))
         return why_set(why,
-                       "there is no volume %s; see `qbd mirror list`, and take a lost volume out "
-                       "with `qbd mirror add`",
+                       "there is no volume %s; " SEE_MIRRORS ", and " DO_ADD_MIRROR
+                       " without a lost volume to take that out",
                        s->volumes.missing);
 
     /* Only a forced promotion may replace an unfinished order. */
     bool has_opposite_order = s->record.order != ORDER_NONE && !repeats;
     bool is_forced_promotion = force && order == ORDER_PROMOTE;
     if (has_opposite_order && !is_forced_promotion)
-        return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
+        return why_set(why, "the opposite order is unfinished; " SEE_MIRRORS);
 
     for (unsigned i = 0; i < s->volumes.n; i++) {
         const struct managed_volume *v = s->volumes.at[i];
         if (!rule_has_majority(&v->first, 0) || rule_find_stalled_further(v))
-            return why_set(why, "volume %s has no majority of its replicas; see `qbd status`",
+            return why_set(why, "volume %s has no majority of its replicas; " SEE_STATUS,
                            managed_name(v));
     }
 
@@ -534,7 +536,7 @@ static int decide_demotion(struct api_request *rq, struct selection *s, struct w
     if (select_mirror(rq, s, why) < 0)
         return -1;
     if (!*s->record.site)
-        return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
+        return why_set(why, "these volumes have no mirror; " DO_ADD_MIRROR " first");
     if (check_action(s, json_flag(rq->body, "force"), ACTION_DEMOTE, why) < 0)
         return -1;
 
@@ -595,10 +597,9 @@ static int check_named(const struct selection *s, struct why *why)
             return 0;
     return s->volumes.missing
                ? 0
-               : why_set(why,
-                         "a promotion leaves paused volumes out, and the list has no others; to "
-                         "use a paused copy, first take it out with `qbd mirror add` and the rest "
-                         "of the list, or run `qbd mirror remove`");
+               : why_set(why, "a promotion leaves paused volumes out, and the list has no others; "
+                              "to use a paused copy, first " DO_ADD_MIRROR
+                              " with the rest of the list to take it out, or " DO_REMOVE_MIRROR);
 }
 
 /* A forced promotion needs no record, because the catalog may have been rebuilt. */
@@ -616,10 +617,10 @@ static int decide_promotion(struct api_request *rq, struct selection *s, struct 
 
     /* A planned promotion must ask the other site for the hand-over. */
     if (!site_record_get(rq->catalog, s->record.site).exists)
-        return why_set(why, "this cluster cannot ask the other site; run `qbd site add` and `qbd "
-                            "mirror add`, or use --force");
+        return why_set(why, "this cluster cannot ask the other site; " DO_ADD_A_SITE
+                            " and " DO_ADD_MIRROR ", or " DO_FORCE);
     if (s->volumes.roles & ROLE_BIT(PRIMARY))
-        return why_set(why, "only some of the volumes are primaries; demote all, or use --force");
+        return why_set(why, "only some of the volumes are primaries; demote all, or " DO_FORCE);
     return set_order(rq, s, ORDER_PROMOTE, why);
 }
 
@@ -629,8 +630,8 @@ static int end_promotion(struct api_request *rq, struct selection *s, struct why
     struct why text;
     if ((s->volumes.roles & ROLE_BIT(PRIMARY)) ||
         mirror_state(m->mirrors, &s->record)->has_promoted)
-        return why_set(why, "the promotion has begun to change the roles; wait for it, and then "
-                            "run `qbd mirror demote`");
+        return why_set(
+            why, "the promotion has begun to change the roles; wait for it, and then " DO_DEMOTE);
 
     json_auto_t *shown = mirror_describe(m->mirrors, &s->record);
     why_set(&text, "the promotion of %s was canceled", json_text(shown, "name"));
@@ -656,7 +657,7 @@ static int decide_cancellation(struct api_request *rq, struct selection *s, stru
         return end_promotion(rq, s, why);
     if (!*s->record.site || s->volumes.roles != ROLE_BIT(DEMOTED))
         return why_set(why, "this site is neither demoted nor being promoted, so there is nothing "
-                            "to cancel; see `qbd mirror list`");
+                            "to cancel; " SEE_MIRRORS);
 
     s->changed.calls_off = true;
     return set_order(rq, s, ORDER_PROMOTE, why);

@@ -157,8 +157,8 @@ void route_remove_client(struct api_request *rq)
                                       json_pack("{ss}", "name", rq->argument));
     else
         api_fail(rq, 404, "not_found",
-                 "there is no client %s; see `qbd client list`, or `qbd host remove` for a host "
-                 "that has joined",
+                 "there is no client %s; " SEE_CLIENTS ", or " DO_REMOVE_A_HOST
+                 " if it is a host that has joined",
                  rq->argument);
 }
 

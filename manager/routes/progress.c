@@ -387,8 +387,7 @@ static void start_move(struct operation *op)
 
     const char *obstacle = check_move(v, from, to);
     if (obstacle) {
-        operation_fail(op, 409, "refused", "%s; see `qbd volume show %s`", obstacle,
-                       managed_name(v));
+        operation_fail(op, 409, "refused", "%s; " SEE_VOLUME, obstacle, managed_name(v));
         return;
     }
 

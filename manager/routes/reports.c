@@ -170,7 +170,7 @@ static json_t *render_host(struct api_request *rq, const struct overview *v)
 {
     json_t *host = health_host(&v->in, rq->argument);
     if (!host)
-        api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", rq->argument);
+        api_fail(rq, 404, "not_found", "there is no host %s; " SEE_HOSTS, rq->argument);
     return host;
 }
 

@@ -10,8 +10,8 @@
 #include "base/util/text.h"
 #include "manager/history/events.h"
 
-/* Stores the mark, unless `obstacle` is set. Takes the reference to `obstacle`. */
-static void mark(struct api_request *rq, const struct overview *v, json_t *obstacle,
+/* Stores the mark, unless `obstacle` has a text. */
+static void mark(struct api_request *rq, const struct overview *v, const char *obstacle,
                  bool restarting)
 {
     const char *host = rq->argument;
@@ -25,26 +25,25 @@ static void mark(struct api_request *rq, const struct overview *v, json_t *obsta
     record.restarting_life_s = restarting ? json_count(rq->body, "life_seconds") : 0;
 
     if (!known)
-        api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", host);
-    else if (obstacle)
-        api_fail(rq, 409, "refused", "%s", json_string_value(obstacle));
+        api_fail(rq, 404, "not_found", "there is no host %s; " SEE_HOSTS, host);
+    else if (*obstacle)
+        api_fail(rq, 409, "refused", "%s", obstacle);
     else if (request_check_stored(rq, host_record_save(rq->manager->term.catalog, host, &record)))
         api_reply_when_durable(rq, 200,
                                json_pack("{s:s, s:b}", "name", host, "restarting", restarting));
     json_decref(known);
-    json_decref(obstacle);
 }
 
-/* A host under maintenance may still answer while it shuts down. Returns a message or NULL. */
-static json_t *other_maintenance(const struct api_request *rq)
+/* A host under maintenance may still answer while it shuts down. Returns a message or "". */
+static struct advice other_maintenance(const struct api_request *rq)
 {
     struct host_record host;
     for (struct catalog_cursor at = {0}; host_record_next(rq->manager->term.catalog, &at, &host);)
         if (host.maintenance.is_set && !host.is_removed && strcmp(host.name, rq->argument) != 0)
-            return json_sprintf("host %s is under maintenance and may stop at any time; end that "
-                                "with `qbd host maintenance %s off`",
-                                host.name, host.name);
-    return NULL;
+            return advice_format(
+                "host %s is under maintenance and may stop at any time; first " DO_END_MAINTENANCE,
+                host.name, host.name);
+    return (struct advice){""};
 }
 
 /* Gives the host the turn if it may stop. `force` overrides that check, but not the turn of another
@@ -55,15 +54,14 @@ static void begin(struct operation *op)
     struct overview v;
     overview_take(op->manager, &v);
 
-    json_t *verdict = health_ok_to_stop(&v.in, rq->argument);
-    bool may_stop = json_flag(verdict, "ok") ||
-                    (json_flag(rq->body, "force") && !health_awaits_turn(&v.in, rq->argument));
-    json_t *obstacle = may_stop ? NULL : json_incref(json_object_get(verdict, "message"));
-    if (may_stop && !json_flag(rq->body, "force"))
-        obstacle = other_maintenance(rq);
+    struct stop_verdict verdict = health_judge_stop(&v.in, rq->argument);
+    bool force = json_flag(rq->body, "force");
+    bool may_stop = verdict.ok || (force && !health_awaits_turn(&v.in, rq->argument));
 
-    mark(rq, &v, obstacle, true);
-    json_decref(verdict);
+    if (!may_stop)
+        mark(rq, &v, verdict.message.s, true);
+    else
+        mark(rq, &v, force ? "" : other_maintenance(rq).s, true);
     overview_free(&v);
 }
 
@@ -87,7 +85,7 @@ static void end(struct operation *op)
 {
     struct overview v;
     overview_take(op->manager, &v);
-    mark(op->rq, &v, health_host_lag(&v.in, op->rq->argument, json_text(op->rq->query, "down")),
+    mark(op->rq, &v, health_host_lag(&v.in, op->rq->argument, json_text(op->rq->query, "down")).s,
          false);
     overview_free(&v);
 }

@@ -95,9 +95,9 @@ static bool check_client(struct api_request *rq, const struct managed_volume *v)
     if (v && managed_has_label(v) && !label_admits_name(managed_label(v), rq->host) &&
         !label_find_attachment(managed_label(v), rq->host, NULL)) {
         api_fail(rq, 403, "not_admitted",
-                 "the client list of volume %s does not admit %s; run `qbd volume allow %s %s` on "
-                 "a host with disks",
-                 managed_name(v), rq->host, managed_name(v), rq->host);
+                 "the client list of volume %s does not admit %s; " DO_ALLOW_CLIENT
+                 " on a host with disks",
+                 managed_name(v), rq->host, managed_name(v), rq->host, v->id);
         return false;
     }
 
@@ -145,7 +145,7 @@ bool rights_may_elevate(const struct api_request *rq, const struct api_route *ro
         return false;
 
     struct host_record host = host_record_get(rq->catalog, n.host);
-    return health_key_manages_volumes(&host, &n);
+    return host_record_lets_manage_volumes(&host, &n);
 }
 
 /* Gives a client host that manages volumes the role of an operator for this request. It ends the
@@ -153,8 +153,7 @@ bool rights_may_elevate(const struct api_request *rq, const struct api_route *ro
 static bool elevate(struct api_request *rq, const struct managed_volume *v)
 {
     if (v && !managed_has_label(v))
-        api_fail(rq, 503, "unavailable", "no disk reports volume %s; see `qbd status`",
-                 managed_name(v));
+        api_fail(rq, 503, "unavailable", "no disk reports volume %s; " SEE_STATUS, managed_name(v));
     else if (json_object_get(rq->body, "csi") || (v && (managed_label(v)->flags & LABEL_CSI)))
         api_fail(rq, 403, "forbidden",
                  "a client host may not manage the volumes of the CSI driver; run the command on a "
@@ -199,12 +198,10 @@ static bool check_csi(struct api_request *rq, const struct managed_volume *v)
                  "a login with the role csi may not use force, shrink, read_only, csi or the name "
                  "of an incomplete restore; run the command on a host with disks");
     else if (v && !managed_has_label(v))
-        api_fail(rq, 503, "unavailable", "no disk reports volume %s; see `qbd status`",
-                 managed_name(v));
+        api_fail(rq, 503, "unavailable", "no disk reports volume %s; " SEE_STATUS, managed_name(v));
     else if (v && !(managed_label(v)->flags & LABEL_CSI))
         api_fail(rq, 403, "forbidden",
-                 "volume %s does not belong to the CSI driver; to hand it over, run `qbd volume "
-                 "set %s csi on`",
+                 "volume %s does not belong to the CSI driver; to hand it over, " DO_HAND_TO_CSI,
                  managed_name(v), managed_name(v));
     else
         return check_volume_count(rq, "the CSI driver");

@@ -98,7 +98,7 @@ static void refer_to_leader(struct manager *m, struct api_request *rq)
         api_fail(rq, 503, "no_leader", "the request has not reached the leader %s; try again",
                  name);
     } else {
-        api_fail(rq, 503, "no_leader", "no manager leads the cluster, because %s; see `qbd status`",
+        api_fail(rq, 503, "no_leader", "no manager leads the cluster, because %s; " SEE_STATUS,
                  m->term.volume || m->giving_way.to
                      ? "the catalog is not open yet or has no majority"
                      : "no disk reports the catalog");
@@ -118,7 +118,7 @@ static void refuse_role(struct api_request *rq, const struct api_route *route)
     else if (route->manages_volumes && rights_is_client_host(rq->manager->book, rq->host))
         api_fail(rq, 403, "forbidden",
                  "this caller is not allowed to %s %s; run the command as root on a host with "
-                 "disks, or run `qbd host manage-volumes %s on` there",
+                 "disks, or " DO_LET_MANAGE_VOLUMES " there",
                  rq->method, rq->path, rq->host);
     else
         api_fail(
@@ -151,8 +151,8 @@ static void refuse_without_hosts(struct manager *m, struct api_request *rq)
 {
     struct why reason = book_gate_reason(book_gate(m->book));
     api_fail(rq, 503, "no_leader",
-             "%s cannot take this request, because %s; see `qbd status`. If most hosts are lost, "
-             "run `qbd cluster start --minority` on each remaining host",
+             "%s cannot take this request, because %s; " SEE_STATUS
+             ". If most hosts are lost, " DO_START_MINORITY " on each remaining host",
              m->self.name, rq->role == API_ANONYMOUS ? "it waits for other hosts" : reason.text);
 }
 

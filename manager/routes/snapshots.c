@@ -27,9 +27,8 @@ const struct snapshot_row *snapshots_find(struct operation *op, const struct man
     const struct snapshot_row *row = find_row(v->snapshots, text);
     if (row && (or_bookmark || snapshot_has_data(row)))
         return row;
-    operation_fail(op, 404, "not_found",
-                   "volume %s has no snapshot %.64s; see `qbd snapshot list %s`", managed_name(v),
-                   text, managed_name(v));
+    operation_fail(op, 404, "not_found", "volume %s has no snapshot %.64s; " SEE_SNAPSHOTS,
+                   managed_name(v), text, managed_name(v));
     return NULL;
 }
 
@@ -39,7 +38,7 @@ int snapshots_find_for_edit(struct change *c, const char *text, struct uuid *id,
     const struct group_table *table = c->group->volume->snapshots;
     *ret = uuid_is_zero(id) ? find_row(table, text) : table_find_id(table, id);
     if (!*ret)
-        return change_refuse(c, -ENOENT, "there is no such snapshot; see `qbd snapshot list %s`",
+        return change_refuse(c, -ENOENT, "there is no such snapshot; " SEE_SNAPSHOTS,
                              managed_name(c->group->volume));
     *id = (*ret)->ref.id;
     return 0;
@@ -96,11 +95,11 @@ static int check_fill(struct change *c)
     const struct inventory_node *full = shortage_refuses_snapshot(c->group->volume);
     if (!full)
         return 0;
-    return change_refuse(c, -ENOSPC,
-                         "its disk %s is %.0f %% full, and takes no new snapshots from %u %%; `qbd "
-                         "status` names what takes the space; delete that, or add a disk",
-                         full->node.name, health_disk_fill_percent(full),
-                         space_limit_percent(SPACE_FOR_SNAPSHOT));
+    return change_refuse(
+        c, -ENOSPC,
+        "its disk %s is %.0f %% full, and takes no new snapshots from %u %%; " SEE_STATUS
+        " for what takes the space; delete that, or add a disk",
+        full->node.name, health_disk_fill_percent(full), space_limit_percent(SPACE_FOR_SNAPSHOT));
 }
 
 static bool may_snapshot(const struct api_request *rq, const struct label *label)
@@ -132,10 +131,11 @@ int snapshots_check_room(struct change *c, enum api_role role, bool force)
     }
 
     if (role == API_CLIENT && n_own >= SNAPSHOTS_PER_CLIENT_MAX)
-        return change_refuse(c, -EDQUOT,
-                             "a client host may keep %u snapshots of a volume; run `qbd snapshot "
-                             "delete` on a host with disks",
-                             SNAPSHOTS_PER_CLIENT_MAX);
+        return change_refuse(
+            c, -EDQUOT,
+            "a client host may keep %u snapshots of a volume; " DO_DELETE_A_SNAPSHOT
+            " on a host with disks",
+            SNAPSHOTS_PER_CLIENT_MAX);
     if (n_owned >= OWNED_SNAPSHOTS_MAX)
         return change_refuse(
             c, -EDQUOT,
@@ -244,7 +244,7 @@ static void on_taken(struct operation *op)
          * already exist. */
         if (!op->changed && rule_find_stalled_further(op->volume) &&
             manager_now(op->manager) - op->started_ns > manager_outage_wait_ns(op->manager))
-            operation_fail(op, 503, "unavailable", "%s; see `qbd status`", why);
+            operation_fail(op, 503, "unavailable", "%s; " SEE_STATUS, why);
         else
             operation_retry(op, order_snapshot, "%s", why);
         return;

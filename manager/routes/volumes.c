@@ -74,7 +74,7 @@ bool volumes_check_properties(struct api_request *rq)
         book_settings(rq->manager->book).level < WRITER_LOCK_LEVEL) {
         why_set(&why,
                 "the property multi-writer needs format level %u, and until then every volume "
-                "admits several writers; run `qbd cluster upgrade` first",
+                "admits several writers; " DO_UPGRADE " first",
                 WRITER_LOCK_LEVEL);
         return refuse_property(rq, 409, "refused", &why);
     }
@@ -100,9 +100,9 @@ void volumes_set_properties(const struct api_request *rq, struct label *label)
              class_of_volume(json_text_or(rq->body, "class", label->disk_class)));
 }
 
-#define CODE_RULE                                                                              \
-    "a volume cannot change between replicas and erasure coding; clone it with --replicas or " \
-    "--erasure, and flatten the clone"
+#define CODE_RULE                                                          \
+    "a volume cannot change between replicas and erasure coding; " REMEDY( \
+        "clone_layout") ", and flatten the clone"
 
 /* Schedules, mirrors and claims refer to a volume's id, and Proxmox VE to its name. The user who
  * renames or deletes the volume is told what that means for them. */
@@ -174,13 +174,13 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
     const struct managed_group *stalled = rule_find_stalled_further(c->group->volume);
 
     if (size_blocks < m->size_blocks && !a->shrink)
-        return change_refuse(c, -EINVAL,
-                             "it has %s, and a smaller size discards data; use --shrink to do that",
-                             units_size((uint64_t)m->size_blocks * BLOCK_SIZE).s);
+        return change_refuse(
+            c, -EINVAL, "it has %s, and a smaller size discards data; " DO_SHRINK " to do that",
+            units_size((uint64_t)m->size_blocks * BLOCK_SIZE).s);
     if (size_blocks < m->size_blocks && stalled)
         return change_refuse(c, -EINVAL,
                              "a shrink needs all its parts, and a majority of the replicas of part "
-                             "%u does not answer; start their disks (see `qbd status`)",
+                             "%u does not answer; start their disks (" SEE_STATUS ")",
                              stalled->index);
 
     /* S6: the survivor of a recovery may still have data that a shrink has discarded. */
@@ -191,7 +191,7 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
     if (uses_old_range && unsure)
         return change_refuse(c, -EINVAL,
                              "this growth needs all its parts, and part %u does not serve; start "
-                             "its disks, or try again after its recovery (see `qbd status`)",
+                             "its disks, or try again after its recovery (" SEE_STATUS ")",
                              unsure->index);
     return 0;
 }
@@ -271,7 +271,7 @@ static int undelete(struct change *c, struct membership *m)
     if (label_is_visible(&m->label) && strcmp(m->label.name, a->name) == 0)
         return 0;
     if (!label_is_in_trash(&m->label))
-        return change_refuse(c, -ENOENT, "it is not in the trash; see `qbd events`");
+        return change_refuse(c, -ENOENT, "it is not in the trash; " SEE_EVENTS);
 
     MARK("manager: a volume is undeleted");
     TEXT_SET(m->label.name, a->name);
@@ -499,11 +499,10 @@ static bool check_hosts(struct alteration *a)
 
     struct uuid from = v->record.move.from;
     if (a->replicas > wanted.n_replicas && progress_move_excludes(v, &from, g.n_wanted)) {
-        operation_fail(
-            &a->op, 409, "refused",
-            "it is moving off a disk that it needs for %u replicas; wait for the move, or run "
-            "`qbd volume move %s --cancel`",
-            g.n_wanted, managed_name(v));
+        operation_fail(&a->op, 409, "refused",
+                       "it is moving off a disk that it needs for %u replicas; wait for the move, "
+                       "or " DO_CANCEL_MOVE,
+                       g.n_wanted, managed_name(v), v->id);
         return false;
     }
 
@@ -760,7 +759,7 @@ static void delete_volume(struct operation *op)
     else if (!request_has_flag(op->rq, "force") || request_has_flag(op->rq, "deferred"))
         operation_fail(
             op, 503, "unavailable",
-            "a majority of its replicas does not answer; start their disks, or use --force");
+            "a majority of its replicas does not answer; start their disks, or " DO_FORCE);
     else if (expect_verify(op->rq,
                            expect_describe_volume(op->volume, &op->volume->first.membership)))
         reply_deleted(op->rq, op->volume, &d->referrers);

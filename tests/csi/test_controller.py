@@ -191,7 +191,8 @@ def volumes(lab):
     again = csi.CreateVolume(**request).volume.volume_id
     require(csi.volumes() == sorted([again, *ids]) and again != v, csi.volumes())
     for i in ids:
-        require("csi on" in csi.refuses("PERMISSION_DENIED", "DeleteVolume", volume_id=i), "advice")
+        refusal = csi.refuses("PERMISSION_DENIED", "DeleteVolume", volume_id=i)
+        require("set the property csi of the volume" in refusal and "`" not in refusal, refusal)
         lab.api("PATCH", f"volumes/{i}", {"csi": True})
     csi.delete(again, *ids)
 

@@ -168,6 +168,22 @@ def create_volume(call, a, target):
     wait_until("the first backup", lambda: call("GET", VOLUME + "/schedule")["last_backup"])
 
 
+def follow_remedies(call):
+    """Two hosts may not be under maintenance at once, unless that is forced."""
+    begin = {"maintenance": True}
+    call("PATCH", "/v1/hosts/{name}", begin | {"force": True}, name="b")
+    refusal = call.api.expect(409, "PATCH", "/v1/hosts/a", begin)
+    call.description.check(refusal, call.description.schemas["Error"], "Error")
+    message, neutral = refusal["error"]["message"], refusal["error"]["neutral"]
+    require("`qbd host maintenance b off`" in message and "--force" in message, message)
+    require("qbd" not in neutral and "--" not in neutral, neutral)
+
+    end, force = refusal["error"]["remedies"]
+    call.api.expect(200, "PATCH", "/v1/hosts/a", begin | {force["repeat_with"]: True})
+    call("PATCH", "/v1/hosts/{name}", {"maintenance": False}, name="a")
+    require(not call.api.expect(200, **end["request"])["maintenance"], end)
+
+
 def use_backup_jobs(call, target):
     for body in (
         {
@@ -500,6 +516,7 @@ def scenario(t):
     create_volume(call, a, target)
     use_backup_jobs(call, target)
     use_draft(call)
+    follow_remedies(call)
     use_clone(call)
     use_mirror(t, call)
     t.load(a.uri("db"), "--rate", 100, "--offset", 4 * MIB, "--size", MIB).wait_progress(100)

@@ -279,7 +279,7 @@ TEST(disks_that_are_really_lost_are_rebuilt)
     add_disk("h5", RIG_DISK_BYTES);
     pass_s(10);
     power_off("d3 d4");
-    expect_problem("healing_paused", "", "`qbd rebuild DISK` for each");
+    expect_problem("healing_paused", "", "really lost, run `qbd rebuild DISK`");
     expect_problem("disk_down", "d3", "healing is paused");
     rebuild("d3");
     rebuild("d4");
@@ -499,7 +499,7 @@ TEST(a_volume_that_grows_fast_is_deleted)
     sim_run_for(cluster->world, NS_PER_S * 6 * 3600);
     sim_resume(manager);
     start("d1 d2 d3 fe1 fe2 fe3");
-    expect_problem("full_soon", "", "delete them with --now");
+    expect_problem("full_soon", "", "delete volumes with --now");
     start("m2 m3");
     ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
     expect_healthy();

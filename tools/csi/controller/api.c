@@ -168,6 +168,7 @@ static bool send_login(struct managers *m, struct api_client *api, struct why *w
     json_auto_t *reply = api_client_call(api, "POST", "/v1/session", body, why);
     if (!reply) {
         struct why cause = *why;
+        json_object_clear(api->error);
         why_set(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
 
         const char *flaw = secret_flaw(password.text, password.len);
@@ -279,11 +280,48 @@ static enum grpc_code code_for(const char *api_code)
     return GRPC_INTERNAL;
 }
 
+/* A user of Kubernetes cannot change a request of the driver, only the objects behind it. */
+static const char *find_own_words(const char *action)
+{
+    static const struct {
+        const char *action, *words;
+    } own[] = {
+        {"force", "ask the administrator of qbd to force it"},
+        {"share", "use the access mode ReadWriteMany"},
+        {"lower_replicas", "lower the parameter replicas of the StorageClass"},
+    };
+
+    for (size_t i = 0; i < ARRAY_LEN(own); i++)
+        if (strcmp(own[i].action, action) == 0)
+            return own[i].words;
+    return NULL;
+}
+
+struct why managers_reword(const json_t *object, const char *otherwise)
+{
+    const char *neutral = json_text(object, "neutral");
+    struct why text;
+    why_set(&text, "%s", *neutral ? neutral : otherwise);
+
+    size_t i;
+    json_t *remedy;
+    json_array_foreach(json_object_get(object, "remedies"), i, remedy) {
+        const struct why before = text;
+        const char *words = find_own_words(json_text(remedy, "action"));
+        const char *phrase = json_text(remedy, "text"), *at = strstr(before.text, phrase);
+        if (words && at)
+            why_set(&text, "%.*s%s%s", (int)(at - before.text), before.text, words,
+                    at + strlen(phrase));
+    }
+    return text;
+}
+
 static struct answer send_request(struct grpc_call *call, CURLM *pool, const char *method,
                                   const char *path, json_t *body)
 {
     struct managers *m = grpc_state(call);
-    struct api_client api = {.pool = pool};
+    json_auto_t *error = json_object();
+    struct api_client api = {.pool = pool, .error = error};
     SECRET authority = {0};
     struct answer answer = {0};
     struct why why;
@@ -309,7 +347,8 @@ static struct answer send_request(struct grpc_call *call, CURLM *pool, const cha
 
     TEXT_SET(answer.code, api.code);
     if (!answer.json)
-        grpc_fail(call, has_credentials ? code_for(api.code) : GRPC_UNAVAILABLE, "%s", why.text);
+        grpc_fail(call, has_credentials ? code_for(api.code) : GRPC_UNAVAILABLE, "%s",
+                  managers_reword(error, why.text).text);
     return answer;
 }
 

@@ -45,6 +45,10 @@ struct answer {
 struct answer managers_ask(struct grpc_call *call, const char *method, json_t *body,
                            const char *path_format, ...) PRINTF_LIKE(4, 5);
 
+/* Returns the text of an error or the advice of a problem in words that fit Kubernetes, or
+ * `otherwise` if the object names no remedy. */
+struct why managers_reword(const json_t *object, const char *otherwise);
+
 static inline bool answer_is(const struct answer *a, const char *code)
 {
     return strcmp(a->code, code) == 0;

@@ -83,12 +83,14 @@ static void describe_condition(struct grpc_call *call, const struct volume_info 
     const char *health = answer_text(v->json, "health");
     json_t *problem = json_array_get(json_object_get(v->json, "problems"), 0);
     ret->abnormal = strcmp(health, "healthy") != 0;
+    struct why advice =
+        managers_reword(problem, json_text_or(problem, "advice", "see the cluster's status"));
     if (!ret->abnormal)
         ret->message = grpc_text(call, "the volume is healthy");
     else
-        ret->message = grpc_text(call, "the volume is %s: %s; %s", health,
-                                 json_text_or(problem, "message", "too few of its disks answer"),
-                                 json_text_or(problem, "advice", "see `qbd status`"));
+        ret->message =
+            grpc_text(call, "the volume is %s: %s; %s", health,
+                      json_text_or(problem, "message", "too few of its disks answer"), advice.text);
 }
 
 int controller_get_volume(struct grpc_call *call,

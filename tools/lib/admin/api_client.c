@@ -219,6 +219,7 @@ static bool responds(struct api_client *c, uint64_t extra_ms, struct why *why)
 /* Asks c->manager. Returns true if the result is final. */
 static bool ask(struct api_client *c, struct exchange *x, struct why *why)
 {
+    json_object_clear(c->error);
     if (!c->renews && !responds(c, x->extra_ms, why))
         return false;
 

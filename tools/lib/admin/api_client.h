@@ -30,7 +30,7 @@ struct api_client {
      * request must then be safe to repeat, because libcurl does that when such a connection ends.
      */
     void *pool;
-    /* If it is set, this object of the caller receives the members of a manager's error. */
+    /* If it is set, this object of the caller has the members of the last call's error. */
     json_t *error;
 
     char manager[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */

@@ -244,7 +244,7 @@ TEST(a_drain_takes_no_working_copy_to_another_class)
     add_hard_disks();
     ask("PATCH " VOLUME " {'heal_on_any_class':true}", db);
     ask("POST /v1/disks/d3/drain {}");
-    expect_problem("no_placement", "", "`qbd volume set NAME class CLASS`");
+    expect_problem("no_placement", "", "`qbd volume set NAME class VALUE`");
     expect_disks(db, "d1 d2 d3");
 
     ask("PATCH " VOLUME " {'class':'hdd'}", db);

@@ -33,7 +33,7 @@ static void expect(const char *health, int may_fail, const char *codes)
     assert_string_equal(found, codes);
     assert_string_equal(json_text_or(status, "health", ""), health);
     assert_int_equal(json_number_or(json_object_get(status, "volumes"), "may_fail", 9), may_fail);
-    assert_true(json_dumpb(status, NULL, 0, 0) < 4000);
+    assert_true(json_dumpb(status, NULL, 0, 0) < 6000);
     json_decref(status);
 }
 
@@ -446,9 +446,8 @@ TEST(only_the_restarting_host_may_stop)
 
 static void expect_lag(const char *host, const char *words)
 {
-    json_t *lag = health_host_lag(&rig.in, host, "");
-    assert_true(words ? lag && strstr(json_string_value(lag), words) : !lag);
-    json_decref(lag);
+    struct advice lag = health_host_lag(&rig.in, host, "");
+    assert_true(words ? strstr(lag.s, words) != NULL : !*lag.s);
 }
 
 TEST(a_restart_ends_when_the_host_has_caught_up)

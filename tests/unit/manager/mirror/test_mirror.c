@@ -349,7 +349,7 @@ TEST(a_new_leader_does_not_take_its_start_for_the_progress_of_a_round)
     assert_int_equal(step_as_site(A, "{'step':'list'," LIST ",'is_primary':false}"), 200);
     expect_words(json_text(mirror_at(A), "error"), "does not fetch");
     assert_int_equal(step_as_site(A, "{'step':'snapshot'," LIST "}"), 201);
-    expect_words(json_text(mirror_at(A), "error"), "raise --every");
+    expect_words(json_text(mirror_at(A), "error"), "raise its interval");
 }
 
 TEST(a_site_changes_nothing_at_a_secondary)
