@@ -4,7 +4,6 @@
 
 #include <limits.h>
 #include <linux/magic.h>
-#include <mntent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -12,34 +11,26 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
+#include "base/input/mount_table.h"
 #include "base/util/file.h"
 #include "base/util/text.h"
 
 #define EXPIRY_WARNING_DAYS 30
 #define LOOP_DEVICES_MAX 4u /* A longer chain of loop devices is not followed. */
 
-/* Takes the mount with the longest path. The table lists a mount after those that it covers, so the
- * last of equal ones counts. */
 void check_mount(const char *path, struct mount_facts *ret)
 {
-    FILE *mounts = setmntent("/proc/self/mounts", "re");
+    MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
+    const struct mount *m = mount_table_find(&mounts, path);
     *ret = (struct mount_facts){0};
+    if (!m)
+        return;
 
-    for (const struct mntent *m; mounts && (m = getmntent(mounts));) {
-        size_t len = m->mnt_dir[1] ? strlen(m->mnt_dir) : 0;
-        bool is_above_path =
-            strncmp(path, m->mnt_dir, len) == 0 && (!path[len] || path[len] == '/');
-        if (!is_above_path || strlen(m->mnt_dir) < strlen(ret->point))
-            continue;
-
-        TEXT_SET(ret->point, m->mnt_dir);
-        TEXT_SET(ret->source, m->mnt_fsname);
-        TEXT_SET(ret->type, m->mnt_type);
-        ret->skips_flushes = hasmntopt(m, "nobarrier") || hasmntopt(m, "barrier=0");
-    }
-
-    if (mounts)
-        endmntent(mounts);
+    TEXT_SET(ret->point, m->point);
+    TEXT_SET(ret->source, m->source);
+    TEXT_SET(ret->type, m->type);
+    ret->skips_flushes =
+        mount_has_option(m->options, "nobarrier") || mount_has_option(m->options, "barrier=0");
 }
 
 /* Finds the directory in sysfs of a block device, or of the one that holds a resolved path. */

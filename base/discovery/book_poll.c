@@ -65,8 +65,7 @@ bool book_poll_is_half(const struct book_poll *r, uint32_t n_hosts)
 
 static bool lists_as_removed(const struct book *b, const struct uuid *key)
 {
-    struct node n;
-    return b && book_find(b, key, &n) && (n.flags & NODE_REMOVED);
+    return b && book_is_removed(b, key);
 }
 
 static bool is_accused(const struct book_poll *r, const struct book_poll_host *h)

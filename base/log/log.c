@@ -11,6 +11,7 @@
 #include <time.h>
 
 #include "base/log/log_queue.h"
+#include "base/util/units.h"
 #include "base/util/utf8.h"
 
 static struct {
@@ -57,12 +58,9 @@ static size_t format_prefix(char *to, size_t cap, enum log_level level)
         return (size_t)snprintf(to, cap, "<%d>%s: ", (int)level, the_log.name);
 
     struct timespec ts;
-    struct tm tm;
     clock_gettime(CLOCK_REALTIME, &ts);
-    gmtime_r(&ts.tv_sec, &tm);
-    size_t n = strftime(to, cap, "%Y-%m-%dT%H:%M:%S", &tm);
-    return n + (size_t)snprintf(to + n, cap - n, ".%03ldZ %s %s: ", ts.tv_nsec / 1000000,
-                                the_log.name, level_name(level));
+    return (size_t)snprintf(to, cap, "%.19s.%03ldZ %s %s: ", units_time((uint64_t)ts.tv_sec).s,
+                            ts.tv_nsec / 1000000, the_log.name, level_name(level));
 }
 
 void log_write(enum log_level level, const char *fmt, ...)

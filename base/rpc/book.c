@@ -334,6 +334,12 @@ uint32_t book_size(const struct book *b)
     return n;
 }
 
+bool book_is_removed(const struct book *b, const struct uuid *identity)
+{
+    struct node n;
+    return book_find(b, identity, &n) && is_removed(&n);
+}
+
 bool book_host_is_removed(const struct book *b, const char *host)
 {
     uint32_t n_nodes = 0, n_removed = 0;

@@ -67,6 +67,8 @@ bool book_get(const struct book *b, uint32_t index, struct node *ret);
 uint32_t book_size(const struct book *b);
 /* Returns true if the host has nodes, and all of them are removed. */
 bool book_host_is_removed(const struct book *b, const char *host);
+/* Returns true if the book lists this identity as removed. An unknown one is not removed. */
+bool book_is_removed(const struct book *b, const struct uuid *identity);
 
 struct cluster_settings book_settings(const struct book *b);
 /* Returns true if NBD clients must use TLS. It takes no lock. */

@@ -52,9 +52,7 @@ static bool decode_operator(const struct node *n, struct uuid *ret_host)
 static bool has_lost_host(const struct book *b, const struct node *n)
 {
     struct uuid identity;
-    struct node host;
-    return decode_operator(n, &identity) && book_find(b, &identity, &host) &&
-           (host.flags & NODE_REMOVED);
+    return decode_operator(n, &identity) && book_is_removed(b, &identity);
 }
 
 bool principal_find(const struct book *b, const struct pki_digest *key, struct node *ret)

@@ -5,6 +5,7 @@
 #include <ctype.h>
 #include <errno.h>
 #include <stdio.h>
+#include <time.h>
 
 #define DIGITS "0123456789"
 
@@ -122,6 +123,17 @@ bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
 const char *parse_unix_path(const char *address)
 {
     return strncmp(address, "unix:", 5) == 0 ? address + 5 : NULL;
+}
+
+int parse_time(const char *s, int64_t *ret_s)
+{
+    struct tm tm = {0};
+    const char *rest = strptime(s, "%FT%T", &tm);
+    if (!rest || (*rest != '.' && *rest != 'Z'))
+        return -EINVAL;
+
+    *ret_s = timegm(&tm);
+    return 0;
 }
 
 int parse_host_port(const char *s, struct host_port *ret)

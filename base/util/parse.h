@@ -20,6 +20,8 @@ MUST_USE int parse_decimal(const char *s, uint64_t min, uint64_t max, uint64_t *
 MUST_USE int parse_size(const char *s, uint64_t *ret_bytes);
 /* Parses a duration such as "500ms", "30s", "15m", "2h" or "7d". The unit is required. */
 MUST_USE int parse_duration(const char *s, uint64_t *ret_ns);
+/* Parses a time of RFC 3339 in UTC as seconds since 1970. It drops a fraction of a second. */
+MUST_USE int parse_time(const char *s, int64_t *ret_s);
 
 struct host_port {
     char host[256]; /* Without brackets. */

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Formats sizes and durations for people. Use a result within one expression, as in
+/* Formats sizes, durations and times for people. Use a result within one expression, as in
  * printf("%s", units_size(n).s). */
 #ifndef QBD_BASE_UTIL_UNITS_H
 #define QBD_BASE_UTIL_UNITS_H
 
 #include <stdio.h>
+#include <time.h>
 
 #include "base/util/types.h"
 
@@ -37,6 +38,23 @@ static inline struct unit_text units_duration(uint64_t ns)
     while (u + 1 < ARRAY_LEN(unit) && ns / NS_PER_S >= 2 * unit[u + 1].seconds)
         u++;
     snprintf(t.s, sizeof t.s, "%u %s", (unsigned)(ns / NS_PER_S / unit[u].seconds), unit[u].name);
+    return t;
+}
+
+/* Takes seconds since 1970. A time after the year 9999 becomes the end of that year. */
+static inline struct tm units_utc(uint64_t at_s)
+{
+    struct tm tm = {0};
+    gmtime_r(&(time_t){(time_t)min_u64(at_s, UINT64_C(253402300799))}, &tm);
+    return tm;
+}
+
+/* Returns a time in the format of RFC 3339, such as "2026-01-31T12:00:00Z". */
+static inline struct unit_text units_time(uint64_t at_s)
+{
+    struct unit_text t;
+    struct tm tm = units_utc(at_s);
+    strftime(t.s, sizeof t.s, "%FT%TZ", &tm);
     return t;
 }
 

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/units.h"
 #include "base/util/uuid.h"
 
 int catalog_record_encode(const json_t *record, uint8_t block[BLOCK_SIZE])
@@ -61,19 +62,9 @@ uint64_t group_key_parse(const char *text)
     return strcmp(group_key(id).text, text) == 0 ? id : 0;
 }
 
-struct tm record_utc_time(uint64_t at_s)
-{
-    struct tm tm = {0};
-    time_t at = (time_t)min_u64(at_s, UINT64_C(253402300799)); /* The end of the year 9999. */
-    gmtime_r(&at, &tm);
-    return tm;
-}
-
 json_t *record_show_time(uint64_t at_s)
 {
-    char text[32];
-    struct tm tm = record_utc_time(at_s);
-    return at_s && strftime(text, sizeof text, "%FT%TZ", &tm) ? json_string(text) : json_null();
+    return at_s ? json_string(units_time(at_s).s) : json_null();
 }
 
 json_t *catalog_stamp_encode(const struct stamp *s)

@@ -39,7 +39,6 @@ static inline uint64_t record_now_s(struct reactor *r)
     return io_wall_clock(r) / NS_PER_S;
 }
 
-struct tm record_utc_time(uint64_t at_s);
 /* Returns a time in the format of RFC 3339, or null for 0. */
 json_t *record_show_time(uint64_t at_s);
 

@@ -54,9 +54,8 @@ void founders_prune(struct manager *m)
     struct uncreated_record record;
     for (struct catalog_cursor at = {0}; uncreated_record_next(m->term.catalog, &at, &record);) {
         struct uuid shared;
-        struct node disk;
-        bool is_removed = uuid_parse(record.identity, &shared) == 0 &&
-                          book_find(m->book, &shared, &disk) && (disk.flags & NODE_REMOVED);
+        bool is_removed =
+            uuid_parse(record.identity, &shared) == 0 && book_is_removed(m->book, &shared);
         if ((is_removed || !is_untaken(m, &record)) &&
             catalog_is_durable(m->term.catalog, UNCREATED_KIND, record.identity))
             catalog_delete(m->term.catalog, UNCREATED_KIND, record.identity);

@@ -221,8 +221,7 @@ static bool term_is_over(const struct manager *m, const struct inventory_group *
 static void follow_catalog(struct manager *m)
 {
     struct term *term = &m->term;
-    struct node self;
-    bool removed = book_find(m->book, &m->self.identity, &self) && (self.flags & NODE_REMOVED);
+    bool removed = book_is_removed(m->book, &m->self.identity);
     consider_giving_way(m);
 
     /* A removed manager still finishes its requests, one of which may be its own removal. */

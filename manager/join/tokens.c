@@ -82,14 +82,10 @@ int tokens_use(struct catalog *c, const char *id, const char *host, const char *
 
 static json_t *describe(const struct token_record *record)
 {
-    char expires[32];
-    struct tm tm;
-    time_t at = record->expires_s;
-    bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
-    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s, s:o*}", "id", record->id, "role",
-                     record->role_name, "expires_at", ends ? expires : NULL, "used_by",
-                     record->used_by, "name", *record->name ? record->name : NULL, "created_by",
-                     record->created_by.name, "uses_left",
+    return json_pack("{s:s, s:s, s:o, s:s?, s:s?, s:s, s:o*}", "id", record->id, "role",
+                     record->role_name, "expires_at", record_show_time((uint64_t)record->expires_s),
+                     "used_by", record->used_by, "name", *record->name ? record->name : NULL,
+                     "created_by", record->created_by.name, "uses_left",
                      is_bearer(record->role) ? NULL : json_integer(tokens_uses_left(record)));
 }
 

@@ -9,6 +9,7 @@
 #include "base/api/snapshot_kind.h"
 #include "base/util/crc32c.h"
 #include "base/util/parse.h"
+#include "base/util/units.h"
 #include "manager/routes/routes.h"
 
 /* These limits leave room in a volume's table for operators, schedules and backups. */
@@ -44,15 +45,6 @@ int snapshots_find_for_edit(struct change *c, const char *text, struct uuid *id,
     return 0;
 }
 
-static json_t *time_json(uint64_t seconds)
-{
-    char text[64];
-    struct tm tm;
-    time_t at = (time_t)seconds;
-    bool valid = gmtime_r(&at, &tm) && strftime(text, sizeof text, "%FT%TZ", &tm);
-    return json_string(valid ? text : "1970-01-01T00:00:00Z");
-}
-
 json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot_row *row,
                            const uint64_t *frees_bytes)
 {
@@ -68,8 +60,9 @@ json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot
     return json_pack(
         "{ss ss ss ss so sI si so ss so so* ss sb}", "id", snapshot_id_text(&row->ref.id).s, "name",
         row->name, "volume", managed_name(v), "volume_id", group_key(v->id).text, "created_at",
-        time_json(row->created_at), "size_bytes", (json_int_t)row->size_blocks * BLOCK_SIZE,
-        "sector_size_bytes", (int)label_sector_bytes(managed_label(v)), "frees_bytes",
+        json_string(units_time(row->created_at).s), "size_bytes",
+        (json_int_t)row->size_blocks * BLOCK_SIZE, "sector_size_bytes",
+        (int)label_sector_bytes(managed_label(v)), "frees_bytes",
         frees_bytes ? json_integer((json_int_t)*frees_bytes * label_unit_blocks(managed_label(v)))
                     : json_null(),
         "state", state, "clones", clones_list(v, row), "position", slot, "kind",

@@ -426,7 +426,7 @@ int schedule_check_room(const struct catalog *c, const char *key, const char *vo
 struct schedule_name schedule_new_name(const struct schedule *s, uint64_t now_s)
 {
     char text[32];
-    struct tm tm = record_utc_time(now_s);
+    struct tm tm = units_utc(now_s);
     strftime(text, sizeof text, "%Y%m%d-%H%M%S", &tm);
 
     struct schedule_name name;

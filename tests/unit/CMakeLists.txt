@@ -42,7 +42,7 @@ set_tests_properties(sim/load_discovery PROPERTIES LABELS sim TIMEOUT ${timeout_
 unit_tests(base buf crc32c entry error fair_queue hash log send_window spin table timer uring*
   USES qbd_base)
 unit_tests(base/api remedy USES qbd_base)
-unit_tests(base/input json_stream secret USES qbd_base)
+unit_tests(base/input json_stream mount_table secret USES qbd_base)
 unit_tests(base/uring clock name_cache USES qbd_base)
 unit_tests(base plain USES cluster_rig)
 unit_tests(base wire* USES wire_samples)

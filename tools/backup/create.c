@@ -96,7 +96,6 @@ static int find_volume(struct creation *c, struct why *why)
 static int find_snapshot(struct creation *c, const char *name_or_id, struct why *why)
 {
     struct manifest *m = c->m;
-    struct tm tm = {0};
     json_auto_t *snapshot = cluster_call(c->cluster, "GET", NULL, why,
                                          "/v1/volumes/%s/snapshots/%s", m->volume_id, name_or_id);
     if (!snapshot)
@@ -111,8 +110,7 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
     bool is_valid =
         hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&
         parse_is_valid_name(m->snapshot) && m->size_bytes > 0 &&
-        strptime(m->created_at, "%FT%T", &tm);
-    c->created_s = timegm(&tm);
+        parse_time(m->created_at, &c->created_s) == 0;
     return is_valid ? 0 : why_set(why, "%s has no such live snapshot", m->volume);
 }
 

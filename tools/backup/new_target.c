@@ -3,10 +3,10 @@
 #include "tools/backup/new_target.h"
 
 #include <libgen.h>
-#include <libmount.h>
 #include <stdlib.h>
 
 #include "base/daemon/checks.h"
+#include "base/input/mount_table.h"
 #include "base/input/secret.h"
 #include "tools/backup/known_targets.h"
 #include "tools/host/setup/data_dir.h"
@@ -35,15 +35,9 @@ int new_target_check_name(const char *path, struct why *why)
 /* Returns true if the resolved path is on the root file system or in an emptyDir of this pod. */
 static bool is_in_pod_storage(const char *path)
 {
-    struct libmnt_table *mounts = mnt_new_table_from_file("/proc/self/mountinfo");
-    struct mount_facts facts;
-    check_mount(path, &facts);
-
-    struct libmnt_fs *mount = mnt_table_find_target(mounts, facts.point, MNT_ITER_BACKWARD);
-    const char *source = mount ? mnt_fs_get_root(mount) : NULL;
-    bool is_empty_dir = source && strstr(source, "/kubernetes.io~empty-dir/");
-    mnt_unref_table(mounts);
-    return is_empty_dir || strcmp(facts.point, "/") == 0;
+    MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
+    const struct mount *m = mount_table_find(&mounts, path);
+    return m && (strstr(m->root, "/kubernetes.io~empty-dir/") || strcmp(m->point, "/") == 0);
 }
 
 static int check_outlives_pod(const char *path, struct why *why)

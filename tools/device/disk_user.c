@@ -11,6 +11,7 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/input/mount_table.h"
 #include "base/util/file.h"
 
 #define STACK_DEPTH_MAX 16u
@@ -94,21 +95,9 @@ dev_t disk_at(const char *path)
  * has device numbers of its own. */
 static dev_t disk_of_file(const char *path)
 {
-    FILE *mounts = setmntent("/proc/self/mounts", "re");
-    char text[4 * PATH_MAX];
-    size_t longest = 0;
-    dev_t device = 0;
-    for (struct mntent m; mounts && getmntent_r(mounts, &m, text, sizeof text);) {
-        size_t len = strcmp(m.mnt_dir, "/") == 0 ? 0 : strlen(m.mnt_dir);
-        if (len < longest || strncmp(path, m.mnt_dir, len) != 0 || path[len] != '/')
-            continue;
-        longest = len;
-        device = strncmp(m.mnt_fsname, "/dev/", 5) == 0 ? disk_at(m.mnt_fsname) : 0;
-    }
-
-    if (mounts)
-        endmntent(mounts);
-    return device;
+    MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
+    const struct mount *m = mount_table_find(&mounts, path);
+    return m && strncmp(m->source, "/dev/", 5) == 0 ? disk_at(m->source) : 0;
 }
 
 /* Returns true if the data of `device` ends up on `disk`. With `through_files`, it also follows a
@@ -170,10 +159,9 @@ bool disk_stacked_find(const char *device, char ret[PATH_MAX])
 }
 
 /* /proc/swaps escapes its paths like the table of mounts, and begins with the path and the type. */
-bool disk_swap_find(uint32_t index, char ret[PATH_MAX])
+bool disk_swap_find_on(dev_t disk, char ret[PATH_MAX])
 {
     char text[4 * PATH_MAX];
-    dev_t disk = nbd_disk(index);
     FILE *swaps = disk ? setmntent("/proc/swaps", "re") : NULL;
 
     bool found = false;
@@ -187,4 +175,9 @@ bool disk_swap_find(uint32_t index, char ret[PATH_MAX])
     if (swaps)
         endmntent(swaps);
     return found;
+}
+
+bool disk_swap_find(uint32_t index, char ret[PATH_MAX])
+{
+    return disk_swap_find_on(nbd_disk(index), ret);
 }

@@ -30,5 +30,6 @@ bool disk_rests_on(dev_t device, dev_t disk);
 MUST_USE bool disk_stacked_find(const char *device, char ret[PATH_MAX]);
 /* Finds the path of an active swap device or swap file whose data goes to /dev/nbd<index>. */
 MUST_USE bool disk_swap_find(uint32_t index, char ret[PATH_MAX]);
+MUST_USE bool disk_swap_find_on(dev_t disk, char ret[PATH_MAX]); /* The same for any drive. */
 
 #endif

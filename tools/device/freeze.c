@@ -5,7 +5,6 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/fs.h>
-#include <mntent.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -18,6 +17,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/input/mount_table.h"
 #include "base/util/must.h"
 #include "tools/device/disk_user.h"
 #include "tools/lib/common/outcome.h"
@@ -28,29 +28,29 @@
 
 /* Returns the block device of a mount, or 0. It does not touch a mount whose source is not a local
  * path, because a network file system may hang. */
-static dev_t device_of_mount(const struct mntent *m)
+static dev_t device_of_mount(const struct mount *m)
 {
     struct stat st;
-    if (m->mnt_fsname[0] != '/' || m->mnt_fsname[1] == '/')
+    if (m->source[0] != '/' || m->source[1] == '/')
         return 0;
-    dev_t device = disk_at(m->mnt_fsname);
-    return device || stat(m->mnt_dir, &st) < 0 ? device : st.st_dev;
+    dev_t device = disk_at(m->source);
+    return device || stat(m->point, &st) < 0 ? device : st.st_dev;
 }
 
-static int add_mount(struct freeze *f, const struct mntent *m, dev_t device, struct why *why)
+static int add_mount(struct freeze *f, const struct mount *m, dev_t device, struct why *why)
 {
     struct stat st;
     for (unsigned i = 0; i < f->n; i++)
         if (f->fs[i].device == device)
             return 0;
 
-    int fd = open(m->mnt_dir, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    int fd = open(m->point, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
-        return why_set(why, "cannot open %s to freeze it: %s", m->mnt_dir, strerror(errno));
+        return why_set(why, "cannot open %s to freeze it: %s", m->point, strerror(errno));
 
     /* Another file system may be mounted over this one. btrfs has device numbers of its own. */
     if (fstat(fd, &st) < 0 ||
-        (st.st_dev != device && (major(st.st_dev) || strcmp(m->mnt_type, "btrfs") != 0))) {
+        (st.st_dev != device && (major(st.st_dev) || strcmp(m->type, "btrfs") != 0))) {
         close(fd);
         return 0;
     }
@@ -58,25 +58,22 @@ static int add_mount(struct freeze *f, const struct mntent *m, dev_t device, str
     f->fs = must_realloc(f->fs, (f->n + 1) * sizeof *f->fs);
     struct frozen_fs *fs = &f->fs[f->n++];
     *fs = (struct frozen_fs){.device = device, .fd = fd, .socket = -1};
-    snprintf(fs->path, sizeof fs->path, "%s", m->mnt_dir);
+    snprintf(fs->path, sizeof fs->path, "%s", m->point);
     return 0;
 }
 
 static int find_mounts(struct freeze *f, dev_t disk, struct why *why)
 {
-    FILE *mounts = setmntent("/proc/self/mounts", "re");
-    char text[4 * PATH_MAX];
-    struct mntent m;
-    int err = mounts ? 0 : why_set(why, "cannot read /proc/self/mounts: %s", strerror(errno));
+    MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
+    int err = 0;
+    if (mounts.error)
+        return why_set(why, "cannot read " MOUNT_TABLE_PATH ": %s", strerror(mounts.error));
 
-    while (!err && getmntent_r(mounts, &m, text, sizeof text)) {
-        dev_t device = device_of_mount(&m);
+    for (const struct mount *m = mounts.all; !err && m < mounts.all + mounts.n; m++) {
+        dev_t device = device_of_mount(m);
         if (disk_rests_on(device, disk))
-            err = add_mount(f, &m, device, why);
+            err = add_mount(f, m, device, why);
     }
-
-    if (mounts)
-        endmntent(mounts);
     return err;
 }
 

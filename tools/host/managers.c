@@ -57,11 +57,9 @@ static int remove_from_book(const struct host *h, struct why *why)
 
 static bool removal_has_spread(const struct host *h, const struct node *manager, struct why *why)
 {
-    struct node n;
     struct book *theirs = book_new(&h->cluster);
     json_auto_t *reply = host_call(h, "GET", "/v1/book", NULL, why);
-    bool known = !book_merge_json(theirs, reply) && book_find(theirs, &manager->identity, &n) &&
-                 (n.flags & NODE_REMOVED);
+    bool known = !book_merge_json(theirs, reply) && book_is_removed(theirs, &manager->identity);
     book_free(theirs);
     return known;
 }

@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "base/log/log.h"
+#include "base/util/units.h"
 #include "tools/csi/controller/failover_internal.h"
 #include "tools/lib/transfer/digest.h"
 
@@ -19,14 +20,12 @@ void event_report(struct kube *k, json_t *object, struct event e)
     snprintf(contents, sizeof contents, "%s %s", e.key, e.message);
     SHA256((const unsigned char *)contents, strlen(contents), digest);
 
-    char now[sizeof "2026-01-01T00:00:00Z"];
-    strftime(now, sizeof now, "%FT%TZ", gmtime_r(&(time_t){time(NULL)}, &(struct tm){0}));
-
+    struct unit_text now = units_time((uint64_t)time(NULL));
     json_t *body =
         json_pack("{s{ss+} sO s{ss} ss ss so ss ss si}", "metadata", "name", "qbd-", HEX(digest).s,
                   "involvedObject", owned, "source", "component", "qbd-csi", "type", e.type,
                   "reason", e.reason, "message", json_lossy_string(e.message), "firstTimestamp",
-                  now, "lastTimestamp", now, "count", 1);
+                  now.s, "lastTimestamp", now.s, "count", 1);
     json_auto_t *stored = kube_call(k, "POST", body, &why, "/api/v1/namespaces/%s/events",
                                     json_text_or(owned, "namespace", "default"));
     if (k->status == KUBE_CONFLICT)

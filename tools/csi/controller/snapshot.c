@@ -6,6 +6,7 @@
 #include "base/proto/table.h"
 #include "base/log/log.h"
 #include "base/api/snapshot_kind.h"
+#include "base/util/parse.h"
 #include "tools/csi/controller/controller.h"
 
 static enum snapshot_kind kind_of(json_t *snapshot)
@@ -27,13 +28,13 @@ char *controller_snapshot_id(struct grpc_call *call, json_t *snapshot)
 
 void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi__V1__Snapshot *ret)
 {
-    struct tm tm = {0};
-    bool has_time = strptime(answer_text(snapshot, "created_at"), "%Y-%m-%dT%H:%M:%SZ", &tm);
+    int64_t created_s;
+    bool has_time = parse_time(answer_text(snapshot, "created_at"), &created_s) == 0;
 
     ret->snapshot_id = controller_snapshot_id(call, snapshot);
     ret->source_volume_id = grpc_text(call, "%s", answer_text(snapshot, "volume_id"));
     ret->size_bytes = controller_capacity_bytes(snapshot);
-    GRPC_SET(call, ret, creation_time)->seconds = has_time ? timegm(&tm) : 0;
+    GRPC_SET(call, ret, creation_time)->seconds = has_time ? created_s : 0;
     ret->ready_to_use = true;
     if (kind_of(snapshot) == KIND_CSI_GROUP)
         ret->group_snapshot_id = grpc_text(call, "%s", answer_text(snapshot, "id"));

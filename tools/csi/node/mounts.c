@@ -21,43 +21,36 @@
 
 /* ---- the table ---- */
 
-static bool has_ro(const char *options)
+static struct mount_entry entry_of(const struct mount *m)
 {
-    return options && mnt_optstr_get_option(options, "ro", NULL, NULL) == 0;
-}
-
-static struct mount_entry entry_of(struct libmnt_fs *fs)
-{
-    struct mount_entry e = {.path = mnt_fs_get_target(fs),
-                            .type = mnt_fs_get_fstype(fs),
+    struct mount_entry e = {.path = m->point,
+                            .type = m->type,
                             .index = ATTACHMENT_NO_DEVICE,
-                            .read_only = has_ro(mnt_fs_get_vfs_options(fs)),
-                            .fs_read_only = has_ro(mnt_fs_get_fs_options(fs))};
+                            .read_only = mount_has_option(m->own_options, "ro"),
+                            .fs_read_only = mount_has_option(m->shared_options, "ro")};
     struct why ignored;
-    e.is_raw = mnt_fs_match_fstype(fs, "devtmpfs,tmpfs");
+    e.is_raw = strcmp(m->type, "devtmpfs") == 0 || strcmp(m->type, "tmpfs") == 0;
 
     /* The root of a bound node is "/nbdN". A container runtime may bind nodes into /dev. */
-    const char *device = e.is_raw ? mnt_fs_get_root(fs) + 1 : mnt_fs_get_source(fs);
+    const char *device = e.is_raw ? m->root + 1 : m->source;
     bool is_in_dev = strncmp(e.path, "/dev/nbd", 8) == 0 || strncmp(e.path, "/dev/dm-", 8) == 0;
-    if (device && !is_in_dev && nbd_device_parse(device, &e.index, &ignored) < 0)
+    if (!is_in_dev && nbd_device_parse(device, &e.index, &ignored) < 0)
         e.index = mapping_index(device);
     return e;
 }
 
 int mounts_read(struct mounts *ret, struct why *why)
 {
-    struct mounts m = {.table = mnt_new_table_from_file("/proc/self/mountinfo")};
-    if (!m.table)
-        return why_set(why, "cannot read /proc/self/mountinfo: %s", strerror(errno));
+    struct mounts m = {.table = mount_table_read(MOUNT_TABLE_PATH)};
+    if (m.table.error) {
+        why_set(why, "cannot read " MOUNT_TABLE_PATH ": %s", strerror(m.table.error));
+        mounts_free(&m);
+        return -1;
+    }
 
-    struct libmnt_iter *iterator = mnt_new_iter(MNT_ITER_FORWARD);
-    if (!iterator)
-        must_fail();
-
-    m.all = must_calloc((size_t)mnt_table_get_nents(m.table), sizeof *m.all);
-    for (struct libmnt_fs *fs; mnt_table_next_fs(m.table, iterator, &fs) == 0;)
-        m.all[m.n++] = entry_of(fs);
-    mnt_free_iter(iterator);
+    m.all = must_calloc(m.table.n, sizeof *m.all);
+    for (; m.n < m.table.n; m.n++)
+        m.all[m.n] = entry_of(&m.table.all[m.n]);
 
     *ret = m;
     return 0;
@@ -66,7 +59,7 @@ int mounts_read(struct mounts *ret, struct why *why)
 void mounts_free(struct mounts *m)
 {
     free(m->all);
-    mnt_unref_table(m->table);
+    mount_table_free(&m->table);
     *m = (struct mounts){0};
 }
 

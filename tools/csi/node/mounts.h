@@ -5,6 +5,7 @@
 #ifndef QBD_TOOLS_CSI_NODE_MOUNTS_H
 #define QBD_TOOLS_CSI_NODE_MOUNTS_H
 
+#include "base/input/mount_table.h"
 #include "tools/device/attachment.h"
 
 struct mount_entry {
@@ -18,7 +19,7 @@ struct mount_entry {
 struct mounts {
     struct mount_entry *all;
     size_t n;
-    struct libmnt_table *table; /* It owns the strings. */
+    struct mount_table table; /* It owns the strings. */
 };
 
 MUST_USE int mounts_read(struct mounts *ret, struct why *why);

@@ -13,6 +13,7 @@
 #include "base/api/join_token.h"
 #include "base/input/secret.h"
 #include "base/log/log.h"
+#include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -198,10 +199,9 @@ static int read_creation_time(struct pod *p, uint64_t *ret_s, struct why *why)
     if (!node)
         return -1;
 
-    struct tm tm = {0};
-    *ret_s = strptime(kube_text(node, "metadata.creationTimestamp"), "%FT%TZ", &tm)
-                 ? (uint64_t)timegm(&tm)
-                 : 0;
+    int64_t created_s;
+    bool has_time = parse_time(kube_text(node, "metadata.creationTimestamp"), &created_s) == 0;
+    *ret_s = has_time ? (uint64_t)created_s : 0;
     return 0;
 }
 

@@ -6,11 +6,13 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <linux/magic.h>
-#include <mntent.h>
+#include <libgen.h>
 #include <sys/stat.h>
 #include <sys/vfs.h>
 #include <unistd.h>
 
+#include "base/daemon/checks.h"
+#include "base/input/mount_table.h"
 #include "base/io/error.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
@@ -144,35 +146,36 @@ struct mount_point {
     bool is_bind;
 };
 
-/* Gets the longest mount point of a table that contains the path. */
-static struct mount_point find_mount_point(const char *table, bool resolve, const char *path)
+/* Resolves only the parent of a network file system's mount point, at which a look can hang. */
+static struct host_path resolve_entry(const struct mount *m)
 {
+    bool is_local = !strstr(m->source, ":/") && strncmp(m->source, "//", 2) != 0;
+    if (is_local)
+        return resolve_mount_point(m->point);
+
+    struct host_path parent, name;
+    TEXT_SET(parent.s, m->point);
+    TEXT_SET(name.s, m->point);
+    struct host_path point = resolve_mount_point(dirname(parent.s));
+    size_t n = point.s[1] ? strlen(point.s) : 0;
+    snprintf(point.s + n, sizeof point.s - n, "/%s", basename(name.s));
+    return point;
+}
+
+/* Gets the longest mount point of /etc/fstab that holds the path. */
+static struct mount_point find_wanted(const char *path)
+{
+    MOUNT_TABLE table = mount_table_read("/etc/fstab");
     struct mount_point best = {.path = {"/"}};
-    FILE *f = setmntent(table, "re");
 
-    for (const struct mntent *m; f && (m = getmntent(f));) {
-        if (m->mnt_dir[0] != '/')
-            continue;
-
-        /* A look at the mount point of a network file system can hang. */
-        bool is_local = !strstr(m->mnt_fsname, ":/") && strncmp(m->mnt_fsname, "//", 2) != 0;
-        struct host_path point;
-        if (resolve && is_local)
-            point = resolve_mount_point(m->mnt_dir);
-        else
-            snprintf(point.s, sizeof point.s, "%s", m->mnt_dir);
-
-        size_t n = strlen(point.s);
-        n -= n > 1 && point.s[n - 1] == '/'; /* A final slash does not count. */
-        bool contains_path = strncmp(point.s, path, n) == 0 && (path[n] == '/' || !path[n]);
-        if (contains_path && n > strlen(best.path.s)) {
-            snprintf(best.path.s, sizeof best.path.s, "%.*s", (int)n, path);
-            best.is_bind = hasmntopt(m, "bind") || hasmntopt(m, "rbind");
+    for (const struct mount *m = table.all; m < table.all + table.n; m++) {
+        struct host_path point = m->point[0] == '/' ? resolve_entry(m) : (struct host_path){""};
+        if (mount_point_holds(point.s, path) && strlen(point.s) > strlen(best.path.s)) {
+            best.path = point;
+            best.is_bind =
+                mount_has_option(m->options, "bind") || mount_has_option(m->options, "rbind");
         }
     }
-
-    if (f)
-        endmntent(f);
     return best;
 }
 
@@ -187,17 +190,18 @@ static bool shares_file_system_with_parent(const char *dir)
 
 int data_dir_check_mounted(const char *dir, struct why *why)
 {
-    struct mount_point entry = find_mount_point("/etc/fstab", true, dir);
+    struct mount_point entry = find_wanted(dir);
     struct host_path wanted = entry.path;
-    struct host_path mounted = find_mount_point("/proc/self/mounts", false, dir).path;
+    struct mount_facts mounted;
+    check_mount(dir, &mounted);
 
     /* systemd mounts the ReadWritePaths= of a unit onto themselves. In a unit, the table of mounts
      * therefore also has a directory on which the wanted file system is missing. */
     bool is_stand_in = !entry.is_bind && shares_file_system_with_parent(wanted.s);
 
-    if (strcmp(mounted.s, "/dev") == 0)
+    if (strcmp(mounted.point, "/dev") == 0)
         return why_set(why, "this host has no drive %s; check the name with lsblk", dir);
-    if (strlen(wanted.s) > strlen(mounted.s) || is_stand_in)
+    if (strlen(wanted.s) > max_u64(strlen(mounted.point), 1) || is_stand_in)
         return why_set(why,
                        "/etc/fstab has a file system for %s, which is not mounted; run mount %s",
                        dir, wanted.s);

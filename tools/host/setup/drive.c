@@ -11,12 +11,12 @@
 #include <blkid.h>
 #include <fcntl.h>
 #include <linux/fs.h>
-#include <mntent.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/input/mount_table.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -95,21 +95,17 @@ static int check_kind(const struct given_drive *d, struct why *why)
 
 /* ---- users ---- */
 
-/* Finds a line whose source rests on the device, and gets its second column, which is the mount
- * point. /proc/swaps has the same syntax as the table of mounts. */
-static bool find_in_table(const char *table, dev_t device, char ret[PATH_MAX])
+/* Gets the mount point of a file system that rests on the device. */
+static bool find_mount(dev_t device, char ret[PATH_MAX])
 {
-    FILE *f = setmntent(table, "re");
-    bool found = false;
-    for (const struct mntent *m; f && !found && (m = getmntent(f));) {
-        found = strncmp(m->mnt_fsname, "/dev/", 5) == 0 &&
-                disk_rests_on(disk_at(m->mnt_fsname), device);
-        snprintf(ret, PATH_MAX, "%s", m->mnt_dir);
+    MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
+    for (const struct mount *m = mounts.all; m < mounts.all + mounts.n; m++) {
+        if (strncmp(m->source, "/dev/", 5) == 0 && disk_rests_on(disk_at(m->source), device)) {
+            snprintf(ret, PATH_MAX, "%s", m->point);
+            return true;
+        }
     }
-
-    if (f)
-        endmntent(f);
-    return found;
+    return false;
 }
 
 /* Fails if the drive has any user. An exclusive open is not enough, because it does not notice a
@@ -118,12 +114,12 @@ static int check_unused(const struct given_drive *d, struct why *why)
 {
     char path[PATH_MAX];
     struct disk_user user;
-    if (find_in_table("/proc/self/mounts", d->number, path))
+    if (find_mount(d->number, path))
         return why_set(why,
                        "%s has a file system that is mounted at %s; " SEE_LSBLK
                        ", or give a directory on that file system",
                        d->path, path);
-    if (find_in_table("/proc/swaps", d->number, path))
+    if (disk_swap_find_on(d->number, path))
         return why_set(why, "%s is in use as swap; " SEE_LSBLK, d->path);
     if (disk_stacked_find(d->node, path))
         return why_set(why, "%s is in use by %s; " SEE_LSBLK, d->path, path);

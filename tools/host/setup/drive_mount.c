@@ -8,13 +8,13 @@
 
 #include <blkid.h>
 #include <fcntl.h>
-#include <libmount.h>
 #include <stdlib.h>
 #include <sys/file.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/input/mount_table.h"
 #include "base/rpc/findings.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -175,11 +175,9 @@ struct device_name drive_mount_device_name(dev_t device)
 
 dev_t drive_mount_device(const struct drive_mount *m)
 {
-    struct libmnt_table *table = mnt_new_table_from_file("/proc/self/mountinfo");
-    struct libmnt_fs *fs = table ? mnt_table_find_target(table, m->dir, MNT_ITER_BACKWARD) : NULL;
-    dev_t device = fs ? mnt_fs_get_devno(fs) : 0;
-    mnt_unref_table(table);
-    return device;
+    MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
+    const struct mount *found = mount_table_find(&mounts, m->dir);
+    return found && mount_point_holds(m->dir, found->point) ? found->device : 0;
 }
 
 static int refuse_pair(const struct drive_mount *m, const dev_t drives[2], struct why *why)

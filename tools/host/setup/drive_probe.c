@@ -4,10 +4,10 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <libmount.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/input/mount_table.h"
 #include "base/io/drive_errors.h"
 #include "base/rpc/findings.h"
 #include "base/util/text.h"
@@ -41,22 +41,10 @@ static _Noreturn void read_and_exit(const char *superblock, const char *meta)
  * counts. This does no I/O to the drive. */
 static bool is_read_only(const char *dir)
 {
-    char path[PATH_MAX], *slash;
-    struct libmnt_table *table = mnt_new_table_from_file("/proc/self/mountinfo");
-    struct libmnt_fs *fs = NULL;
-
-    /* The mount is that of the directory itself, or of its nearest parent that has one. */
-    TEXT_SET(path, dir);
-    while (table && !fs && (slash = strrchr(path, '/'))) {
-        fs = mnt_table_find_target(table, path, MNT_ITER_BACKWARD);
-        *slash = '\0';
-    }
-
-    const char *options = fs ? mnt_fs_get_fs_options(fs) : NULL;
-    bool result = options && (mnt_optstr_get_option(options, "ro", NULL, NULL) == 0 ||
-                              mnt_optstr_get_option(options, "emergency_ro", NULL, NULL) == 0);
-    mnt_unref_table(table);
-    return result;
+    MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
+    const struct mount *m = mount_table_find(&mounts, dir);
+    return m && (mount_has_option(m->shared_options, "ro") ||
+                 mount_has_option(m->shared_options, "emergency_ro"));
 }
 
 static void take_result(struct drive_probe *p, const char *dir, int error)

@@ -195,12 +195,6 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
     return 0;
 }
 
-static bool is_removed(const struct book *book, const struct uuid *identity)
-{
-    struct node n;
-    return book_find(book, identity, &n) && (n.flags & NODE_REMOVED);
-}
-
 /* Returns true for a formatted disk that this host does not run at this path. */
 static bool needs_adoption(const struct book *book, const struct disk *d)
 {
@@ -208,7 +202,7 @@ static bool needs_adoption(const struct book *book, const struct disk *d)
         return false;
 
     bool is_expected_here = strcmp(d->label.name, d->present.name) == 0;
-    return !is_expected_here || is_removed(book, &d->label.identity) ||
+    return !is_expected_here || book_is_removed(book, &d->label.identity) ||
            host_node_has_left(book, &d->present);
 }
 
@@ -234,8 +228,8 @@ static int check_adoption(const struct host *h, const struct book *book, const s
         return why_set(
             why, "%s holds the disk %s%s; to use it here with its data, run qbd disk adopt %s",
             path, name,
-            is_removed(book, &d->label.identity) ? ", which was removed from the cluster"
-                                                 : " of this cluster",
+            book_is_removed(book, &d->label.identity) ? ", which was removed from the cluster"
+                                                      : " of this cluster",
             path);
     return 0;
 }
@@ -412,7 +406,7 @@ int nodes_check_disks(const struct host *h, struct new_disks *d, struct why *why
             break;
         }
 
-        if (d->skips_removed && disk.label.name[0] && is_removed(book, &disk.label.identity)) {
+        if (d->skips_removed && disk.label.name[0] && book_is_removed(book, &disk.label.identity)) {
             skip_removed(d, i, &disk);
             continue;
         }
@@ -568,7 +562,7 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d,
                       const struct disk_format *f, struct node *ret, struct why *why)
 {
     struct node_config c = nodes_new_config(h, ROLE_REPLICA);
-    bool removed = is_removed(book, &d->label.identity);
+    bool removed = book_is_removed(book, &d->label.identity);
     TEXT_SET(c.node.name, d->label.name);
     TEXT_SET(c.data, d->path.s);
     c.node.version = VERSION_ADOPTED;

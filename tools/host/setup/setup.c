@@ -120,8 +120,7 @@ int setup_begin(const struct host *h, bool joined, struct new_disks *disks, stru
 static int check_disk_not_removed(const struct host *h, const struct node *disk, struct why *why)
 {
     struct book *book = host_book(h);
-    struct node n;
-    bool is_removed = book_find(book, &disk->identity, &n) && (n.flags & NODE_REMOVED);
+    bool is_removed = book_is_removed(book, &disk->identity);
     book_free(book);
 
     if (!is_removed)

@@ -19,6 +19,7 @@
 #include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/units.h"
 #include "base/util/version.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/program.h"
@@ -322,10 +323,8 @@ static json_t *finish_parts(struct bundle *b, uint64_t until_ms)
 
 static int stage_parts(const struct bundle *b, json_t *list, struct why *why)
 {
-    char now[32];
-    struct tm tm;
-    strftime(now, sizeof now, "%FT%TZ", gmtime_r(&(time_t){time(NULL)}, &tm));
-    json_auto_t *index = json_pack("{s:s, s:O}", "created_at", now, "parts", list);
+    struct unit_text now = units_time((uint64_t)time(NULL));
+    json_auto_t *index = json_pack("{s:s, s:O}", "created_at", now.s, "parts", list);
     char *text = json_dumps(index, JSON_INDENT(2));
     int err =
         text ? stage_file(b, "index.json", text, strlen(text), why) : why_set(why, "out of memory");

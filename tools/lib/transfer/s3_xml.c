@@ -9,6 +9,7 @@
 #include <time.h>
 
 #include "base/util/must.h"
+#include "base/util/parse.h"
 #include "base/util/text.h"
 
 /* ---- elements ---- */
@@ -139,14 +140,6 @@ static bool take_size(const char *text, uint64_t *ret)
     return n > 0 && n < 20 && !text[n];
 }
 
-static bool take_time(const char *text, int64_t *ret)
-{
-    struct tm tm = {0};
-    const char *rest = strptime(text, "%Y-%m-%dT%H:%M:%S", &tm);
-    *ret = timegm(&tm);
-    return rest && (*rest == '.' || *rest == 'Z');
-}
-
 static bool take_entry(struct page *p)
 {
     size_t len = strlen(p->prefix);
@@ -188,7 +181,7 @@ static bool take_listing(void *user, const char *path, const char *text)
         return take_size(text, &p->entry.size_bytes);
     } else if (strcmp(path, "/Contents/LastModified") == 0) {
         p->fields |= HAS_TIME;
-        return take_time(text, &p->entry.modified_s);
+        return parse_time(text, &p->entry.modified_s) == 0;
     } else if (strcmp(path, "/Contents/StorageClass") == 0) {
         /* The class GLACIER_IR can be read at once. */
         p->entry.is_archived = strcmp(text, "GLACIER") == 0 || strcmp(text, "DEEP_ARCHIVE") == 0;
