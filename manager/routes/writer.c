@@ -30,12 +30,12 @@ void writer_follow_list(struct change *c, struct label *label, const char *list)
     if (!writer_lock_is_held(&lock))
         return;
 
-    /* The list itself keeps the writer out, so it needs no bar. */
+    /* A correction of the list must not let the writer return with its old cache. */
     bool is_removed = writer_is_listed(&lock.writer, label_clients(label)) &&
                       !writer_is_listed(&lock.writer, list) &&
                       !attachment_list_lets_write(c->group->manager->book, list, lock.writer.name);
     if (is_removed)
-        writer_lock_break(label);
+        writer_lock_bar(label, &lock.writer);
 }
 
 json_t *writer_allow(const struct book *book, struct label *label, json_t *elements)

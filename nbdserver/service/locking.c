@@ -17,8 +17,6 @@
 #define DISC_WAIT_NS NS_PER_S
 /* It waits this long for a writer that is known to leave. */
 #define RELEASE_WAIT_NS (10 * NS_PER_S)
-/* A client that connects again does so within this time. qemu pauses for up to 16 s. */
-#define RECONNECT_NS (20 * NS_PER_S)
 
 static const struct label *label_of(const struct served_volume *sv)
 {
@@ -239,16 +237,6 @@ void locking_enter(struct admission *a)
 
 /* ---- taking and releasing ---- */
 
-/* A writer may have been idle since a failover. But a connection that has not written may also be a
- * mere `qemu-img info`, while the real writer is between two connections. */
-static bool is_writer_itself(const struct admission *a)
-{
-    const struct export_client *c = a->client;
-    bool is_old = io_now(a->volume->service->reactor) - a->joined_ns >= RECONNECT_NS;
-    bool is_last = label_is(label_of(a->volume), IS_LOCKED) && !locking_has_connection(a->volume);
-    return c->has_sent_write || (is_last && (c->asked.single || is_old));
-}
-
 /* L5: the last connection to end decides. */
 void locking_leave(struct admission *a)
 {
@@ -264,7 +252,9 @@ void locking_leave(struct admission *a)
     bool is_left_over = nbd_client_heard_ns(c) < sv->departure.joined_ns;
     bool may_return = !c->has_left && !is_left_over;
 
-    if (c->has_left && is_writer_itself(a))
+    /* A connection that has not written may be a mere `qemu-img info`, while the writer is between
+     * two connections. */
+    if (c->has_left && c->has_sent_write)
         sv->departure = (struct departure){c->claim.writer.id, a->joined_ns};
     else if (may_return && sv->departure.writer_id == c->claim.writer.id)
         sv->departure = (struct departure){0};

@@ -162,16 +162,18 @@ TEST(the_lock_stays_unless_its_writer_leaves_on_purpose)
     }
 }
 
-TEST(a_writer_that_was_idle_since_a_failover_releases_the_lock)
+TEST(a_reader_on_the_machine_of_an_idle_writer_does_not_release_the_lock)
 {
     hang_up(write_from(A, "fe1", "db+single"));
     leave(enter("fe2", "db+single"));
-    expect_writer("");
+    expect_writer(A);
 
-    hang_up(write_from(A, "fe1", "db+single"));
     struct nbd_client *c = enter("fe2", "db");
-    pass_s(21);
+    pass_s(60);
     leave(c);
+    expect_writer(A);
+
+    leave(write_from(A, "fe2", "db+single"));
     expect_writer("");
 }
 
@@ -234,7 +236,7 @@ TEST(a_forced_end_bars_the_writer_until_it_is_allowed)
     write_from(A, "fe3", "db");
 }
 
-TEST(a_writer_that_leaves_the_list_of_clients_loses_the_lock)
+TEST(a_writer_that_leaves_the_list_of_clients_is_barred)
 {
     change("'clients':['plain:192.0.2.0/24']");
     hang_up(write_from(A, "fe1", "db+single"));
@@ -242,7 +244,11 @@ TEST(a_writer_that_leaves_the_list_of_clients_loses_the_lock)
     expect_writer(A);
 
     change("'remove_clients':['plain:192.0.2.0/24']");
-    write_from(B, "fe1", "db");
+    leave(write_from(B, "fe1", "db"));
+
+    change("'clients':['plain:192.0.2.0/24']");
+    use_machine(A);
+    expect_refusal("fe3", "db", NBD_REP_ERR_POLICY, "`qbd volume allow db plain:" A "/32`");
 }
 
 /* ---- several writers ---- */
