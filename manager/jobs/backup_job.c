@@ -166,12 +166,13 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
     struct why why = {"this manager cannot run programs"};
     struct backup_command command;
     char run[sizeof "QBD_RESTORE_RUN=" + sizeof job->run + sizeof job->checkpoint];
-    snprintf(run, sizeof run, "QBD_RESTORE_RUN=%s %s", job->run.text, job->checkpoint);
+    bool is_restore = json_text_is(job->request, "action", "restore");
+    snprintf(run, sizeof run, "QBD_%s_RUN=%s %s", is_restore ? "RESTORE" : "BACKUP", job->run.text,
+             job->checkpoint);
 
     if (jobs->launcher && backup_request_check(job->request, &why) == 0) {
         backup_request_to_command(job->request, job->flags, &command);
-        if (json_text_is(job->request, "action", "restore"))
-            command.launch.variable = run;
+        command.launch.variable = run;
         if (job->flags & BACKUP_SCHEDULED) /* The command then causes no event. */
             command.launch.variable = "QBD_BACKUP_SCHEDULED=1";
         job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);

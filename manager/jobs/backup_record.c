@@ -32,11 +32,26 @@ int backup_job_record(struct backup_jobs *jobs, struct backup_job *job, const ch
     record.title = title.text;
     record.request = job->request;
     record.volume_id = volume_id;
+    if (json_text_is(job->request, "action", "create"))
+        record.checkpoint = job->run.text;
     record.by_schedule = job->flags & BACKUP_SCHEDULED;
 
     int err = job_begin(jobs->reactor, jobs->catalog, record);
     job->is_recorded = err == 0;
     return err;
+}
+
+/* The checkpoint of a backup lists its last runs, so that the next one finds their snapshots. */
+static void note_run(struct backup_jobs *jobs, const struct backup_job *job,
+                     struct job_record record)
+{
+    char runs[sizeof job->checkpoint];
+    if (!json_text_is(job->request, "action", "create"))
+        return;
+
+    snprintf(runs, sizeof runs, "%.16s %.33s", job->run.text, job->checkpoint);
+    record.checkpoint = runs;
+    (void)!job_record_save(jobs->catalog, job->id.text, &record); /* The status names a leftover. */
 }
 
 /* Adds a job of an earlier term. */
@@ -47,8 +62,10 @@ static struct backup_job *take_over(struct backup_jobs *jobs, const struct job_r
     TEXT_SET(job->checkpoint, record->checkpoint);
     job->created_s = record->created_s;
     job->is_recorded = true;
-    if (record->state == JOB_RUNNING)
+    if (record->state == JOB_RUNNING) {
+        note_run(jobs, job, *record);
         return job;
+    }
 
     job->state = record->state == JOB_DONE     ? BACKUP_DONE
                  : record->state == JOB_FAILED ? BACKUP_FAILED
@@ -77,8 +94,9 @@ void backup_jobs_reconcile(struct backup_jobs *jobs, struct catalog *c)
             continue;
         }
 
+        bool must_stop = record.must_stop;
         job = job ? job : take_over(jobs, &record);
-        if (record.must_stop)
+        if (must_stop)
             backup_job_cancel(jobs, job, BACKUP_STOP_REASON);
     }
 

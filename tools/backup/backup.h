@@ -17,6 +17,9 @@ struct backup_request {
     bool no_encryption; /* The user has chosen that. It excludes key_file. */
     bool starts_anew;   /* An empty directory may take the place of a target that had backups. */
     bool is_scheduled;
+    /* For a job of the manager: the id of this run and those of earlier ones, separated by spaces.
+     * Otherwise NULL. */
+    const char *runs;
 };
 
 /* The caller zeroes it, and afterward clears the manifest and releases the warnings. */

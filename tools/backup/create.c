@@ -163,6 +163,8 @@ static int lock_snapshot(const struct creation *c, const struct uuid *id)
 static int choose_id(struct creation *c, struct why *why)
 {
     command_random_uuid(&c->own.id);
+    if (c->rq->runs) /* The id of a run is random too. */
+        put_hash(c->own.random, sizeof c->own.random, c->rq->runs, strcspn(c->rq->runs, " "));
     put_hash(c->own.target, sizeof c->own.target, c->target.s, strlen(c->target.s));
     put_hash(c->own.host, sizeof c->own.host, c->cluster->host, strlen(c->cluster->host));
     c->own = with_check(c->own);
@@ -241,7 +243,21 @@ static int visit_snapshots(struct creation *c, snapshot_visit *visit, struct why
     return err;
 }
 
-/* Deletes the snapshot if a backup command on this host has taken it, and no longer runs. */
+/* Returns true if the same job has taken the snapshot under an earlier leader. */
+static bool is_of_earlier_run(const struct creation *c, union own_id u)
+{
+    for (const char *run = c->rq->runs; run && (run = strchr(run, ' '));) {
+        uint8_t hash[sizeof u.random];
+        run++;
+        put_hash(hash, sizeof hash, run, strcspn(run, " "));
+        if (memcmp(hash, u.random, sizeof hash) == 0)
+            return true;
+    }
+    return false;
+}
+
+/* Deletes the snapshot if a backup command on this host or of this job has taken it, and no longer
+ * runs. */
 static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct uuid *id,
                              struct why *why)
 {
@@ -253,7 +269,7 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
 
     /* The lock is local to a host, so it cannot show whether a backup on another host still
      * runs. */
-    if (memcmp(u.host, c->own.host, sizeof u.host) != 0) {
+    if (memcmp(u.host, c->own.host, sizeof u.host) != 0 && !is_of_earlier_run(c, u)) {
         warn(c,
              "a backup on another host has taken a snapshot; if that backup no longer runs, free "
              "the space with qbd snapshot delete %s@%s%s",

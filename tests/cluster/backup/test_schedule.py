@@ -6,6 +6,7 @@ tests/unit/manager/test_schedule.c covers the rules of time and retention.
 """
 import json
 import os
+import signal
 
 from qbdtest import main, require, say, wait_until
 
@@ -44,9 +45,11 @@ def has_ended(pid):
         return True
 
 
-def replace_leader(c):
+def replace_leader(c, child=None):
     old = c.leader()
     c.kill(old)
+    if child and not has_ended(child):
+        os.kill(child, signal.SIGKILL)
     wait_until("another manager leads", lambda: c.leader() != old, 60, 0.1)
     c.restart(old)
 
@@ -83,6 +86,20 @@ def jobs(t, c, where):
     require(wait_job(c, path)["state"] == "canceled", "the job was not canceled")
     job = wait_job(c, backup)
     require(job["state"] == "done" and job["result"]["snapshot"] == "mine", job)
+
+    say("a backup that the next leader continues leaves no snapshot of its first run")
+    before = {s["name"] for s in c.json("snapshot", "list", "db") if s["state"] == "live"}
+    elsewhere = where | {"target": t.path("elsewhere")}
+    path = start_job(c, action="create", backup="db", rate_bytes=65536, **elsewhere)
+    wait_job(c, path, lambda job: job["total_bytes"])
+    (child,) = children(c.pid(c.leader()))
+    os.kill(int(child), signal.SIGSTOP)  # A host that dies gives the child no time to clean up.
+    replace_leader(c, int(child))
+    wait_job(c, path, lambda job: job["total_bytes"])
+    c.call("DELETE", path)
+    wait_job(c, path)
+    after = {s["name"] for s in c.json("snapshot", "list", "db") if s["state"] == "live"}
+    require(after == before, after)
 
     say("the events name each job's volume and target, and a late cancel changes nothing")
     require(json.loads(c.call("DELETE", backup)[1])["state"] == "done", "a finished job stopped")

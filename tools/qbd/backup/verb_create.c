@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup create. */
+#include <stdlib.h>
+
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/backup/known_targets.h"
 #include "tools/qbd/manage/output.h"
@@ -50,7 +52,8 @@ int verb_create_backup(struct invocation *in)
                                         .salvage = in->option[VERB_SALVAGE],
                                         .no_encryption = in->option[VERB_NO_ENCRYPTION],
                                         .starts_anew = in->option[VERB_FORCE],
-                                        .is_scheduled = backup_is_scheduled()};
+                                        .is_scheduled = backup_is_scheduled(),
+                                        .runs = getenv("QBD_BACKUP_RUN")};
 
     known_targets_load_credentials(in->argument[1]);
     backup_begin_task(in);
