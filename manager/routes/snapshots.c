@@ -55,19 +55,23 @@ json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot
                         : pending               ? "pending"
                                                 : "live";
 
+    json_int_t n_recoveries = 0;
+    for (const struct managed_group *g = &v->first; g; g = g->next)
+        n_recoveries += g->membership.label.recoveries;
+
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
     return json_pack(
-        "{ss ss ss ss so sI si so ss so so* ss sb}", "id", snapshot_id_text(&row->ref.id).s, "name",
-        row->name, "volume", managed_name(v), "volume_id", group_key(v->id).text, "created_at",
-        json_string(units_time(row->created_at).s), "size_bytes",
+        "{ss ss ss ss so sI si so ss so so* ss sb sI}", "id", snapshot_id_text(&row->ref.id).s,
+        "name", row->name, "volume", managed_name(v), "volume_id", group_key(v->id).text,
+        "created_at", json_string(units_time(row->created_at).s), "size_bytes",
         (json_int_t)row->size_blocks * BLOCK_SIZE, "sector_size_bytes",
         (int)label_sector_bytes(managed_label(v)), "frees_bytes",
         frees_bytes ? json_integer((json_int_t)*frees_bytes * label_unit_blocks(managed_label(v)))
                     : json_null(),
         "state", state, "clones", clones_list(v, row), "position", slot, "kind",
         snapshot_kind_name(snapshot_kind_of(row)), "csi_luks",
-        claim_has_luks_header(managed_name(v)));
+        claim_has_luks_header(managed_name(v)), "recoveries", n_recoveries);
 }
 
 /* ---- taking ---- */

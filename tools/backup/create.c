@@ -106,6 +106,7 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
     m->size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0);
     m->sector_bytes = (uint64_t)json_number_or(snapshot, "sector_size_bytes", BLOCK_SIZE);
     m->position = (uint64_t)json_number_or(snapshot, "position", 0);
+    m->recoveries = json_count(snapshot, "recoveries");
 
     bool is_valid =
         hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&
@@ -405,9 +406,16 @@ static int try_parent(struct creation *c, struct backup *b, struct why *why)
         return 0;
     }
 
+    /* A recovery can set blocks back without marking them as changed. A backup of the same snapshot
+     * has the better data, so it stays as it is. */
+    if (b->manifest.recoveries != c->m->recoveries && !uuid_equal(&b->id, &c->m->snapshot_id))
+        return 0;
+
     usable = has_snapshot_of(c, b, why);
-    if (usable > 0)
+    if (usable > 0) {
         c->parent = b;
+        c->m->recoveries = b->manifest.recoveries;
+    }
     return usable;
 }
 
@@ -430,7 +438,8 @@ static int choose_parent(struct creation *c, struct why *why)
     export_close(&c->link[0]);
     if (c->earlier.n > 0)
         warn(c,
-             "all data of %s is read, because no recent backup has a snapshot or a bookmark that "
+             "all data of %s is read, because it was recovered, or because no recent backup has a "
+             "snapshot or a bookmark that "
              "is older than this snapshot",
              c->m->volume);
     return 0;

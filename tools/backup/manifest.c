@@ -74,7 +74,9 @@ struct blob manifest_encode(const struct manifest *m)
     if (json_object_set_new(json, "sector_size_bytes", json_integer((json_int_t)m->sector_bytes)))
         must_fail();
 
-    /* The class and the layout are optional members. */
+    /* The recoveries, the class and the layout are optional members. */
+    if (m->recoveries)
+        json_put_count(json, "recoveries", m->recoveries);
     if (m->disk_class[0] && json_object_set_new(json, "class", json_string(m->disk_class)))
         must_fail();
     if ((m->n_replicas && json_object_set_new(json, "replicas", json_integer(m->n_replicas))) ||
@@ -185,6 +187,7 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
     json_auto_t *j = json_stream_load((const char *)b->p, b->len, HEAD_MAX_BYTES, lists, &m);
 
     TEXT_SET(m.created_at, json_text_or(j, "created_at", ""));
+    m.recoveries = json_count(j, "recoveries");
     m.sector_bytes = (uint64_t)json_number_or(j, "sector_size_bytes", BLOCK_SIZE);
     manifest_take_layout(&m, j);
 

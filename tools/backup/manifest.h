@@ -21,6 +21,7 @@ struct manifest {
     char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
     struct uuid snapshot_id;
     uint64_t position;               /* It tells the snapshot from another one with its id. */
+    uint64_t recoveries;             /* That of the SNAPSHOT (openapi.json) when it was read. */
     char created_at[NAME_MAX_BYTES]; /* The snapshot's, in RFC 3339 and UTC. */
     uint64_t sequence;               /* It orders the backups of one volume by their age. */
     uint64_t size_bytes;

@@ -52,6 +52,7 @@ def scenario(t):
     for at in range(CHANGED_MIB.start * MIB, CHANGED_MIB.stop * MIB, MIB // 32):
         client.pwrite(b"n" * (MIB // 32), at)
     c.tool("snapshot", "create", "db@after")
+    c.tool("backup", "create", "db@after", t.path("backups"))
     c.kill("nbdserver-1")  # It may still have all entries of some parts in memory.
     c.restart("replica-3")
     wait_until("all parts resync", lambda: is_resyncing(c), 15, 0.1)
@@ -68,6 +69,11 @@ def scenario(t):
         if i in listed and i in CHANGED_MIB:
             allowed |= set(b"o" if i < OLD_MIB else b"\0")
         require(values <= allowed, f"MiB {i} is wrong after: {text}")
+
+    # The backup from before the recovery has data that the volume has lost.
+    c.restart("manager-1")
+    c.leader()
+    require(not c.json("backup", "create", "db", t.path("backups"))["parent"], "it is incremental")
 
 
 main(scenario)
