@@ -656,6 +656,10 @@ static int open_target(struct creation *c, struct why *why)
     if (err)
         return -1;
 
+    bool may_be_replaced = !c->repo.keys.is_keyed && !rq->no_encryption && !rq->is_scheduled;
+    if (may_be_replaced && known_targets_check_plain(c->cluster, rq->target, why) < 0)
+        return -1;
+
     c->lineage = (struct lineage){&c->repo, repo_lineage(&c->repo, c->m->cluster, c->m->volume_id)};
     if (lock_take(&c->lock, &c->lineage, LOCK_WRITER, why) < 0 || list_earlier(c, why) < 0)
         return -1;

@@ -83,6 +83,17 @@ bool known_targets_have_key(struct cluster_handle *c, const char *target)
     return json_is_string(known_targets_find(targets, target));
 }
 
+int known_targets_check_plain(struct cluster_handle *c, const char *target, struct why *why)
+{
+    if (!known_targets_have_key(c, target))
+        return 0;
+    return why_set(
+        why,
+        "%s is not encrypted, although a schedule has made encrypted backups there; find "
+        "out who has replaced it, and remove that schedule if you trust the target",
+        target);
+}
+
 int known_targets_reopen(struct cluster_handle *c, struct repo *r,
                          const struct repo_creator *creator, struct why *why)
 {

@@ -22,6 +22,10 @@ json_t *known_targets_find(json_t *targets, const char *target);
 
 /* Returns true if a schedule has made backups in this target with a key file. */
 bool known_targets_have_key(struct cluster_handle *c, const char *target);
+/* Fails in that case. Call it for a target that has opened without a key, because the target's
+ * owner could otherwise read new backups and forge old ones. */
+MUST_USE int known_targets_check_plain(struct cluster_handle *c, const char *target,
+                                       struct why *why);
 /* Opens the target again with the key file of a schedule, after repo_open() has failed for lack of
  * a key. Without such a schedule, it returns -EKEYREJECTED and keeps `why`. */
 MUST_USE int known_targets_reopen(struct cluster_handle *c, struct repo *r,

@@ -13,7 +13,8 @@
 
 int new_target_check_name(const char *path, struct why *why)
 {
-    if (target_looks_remote(path))
+    bool names_user_or_share = path[strcspn(path, "@/")] == '@' || strncmp(path, "//", 2) == 0;
+    if (target_looks_remote(path) || names_user_or_share)
         return why_set(why,
                        "\"%.200s\" looks like the address of a server, but a target is a directory "
                        "or s3://BUCKET/PREFIX; mount the share and name its directory, or begin a "
@@ -40,16 +41,22 @@ static bool is_in_pod_storage(const char *path)
     return m && (strstr(m->root, "/kubernetes.io~empty-dir/") || strcmp(m->point, "/") == 0);
 }
 
-static int check_outlives_pod(const char *path, struct why *why)
+static int check_lasts(const char *path, struct why *why)
 {
-    bool is_pod = getenv("KUBERNETES_SERVICE_HOST");
-    if (!is_pod || check_volatile_is_allowed() ||
-        !(is_in_pod_storage(path) || check_volatile(path)))
+    const char *flaw = check_volatile(path);
+    if (check_volatile_is_allowed())
         return 0;
-    return why_set(why,
-                   "%s is on a file system of this pod, so its backups would vanish with the pod; "
-                   "use s3://BUCKET/PREFIX, or a share that is mounted in the pod",
-                   path);
+
+    if (getenv("KUBERNETES_SERVICE_HOST") && (flaw || is_in_pod_storage(path)))
+        return why_set(
+            why,
+            "%s is on a file system of this pod, so its backups would vanish with the pod; "
+            "use s3://BUCKET/PREFIX, or a share that is mounted in the pod",
+            path);
+    if (flaw)
+        return why_set(why, "%s %s; choose another target, or set QBD_ALLOW_VOLATILE=1 for a test",
+                       path, flaw);
+    return 0;
 }
 
 /* A share that is not mounted leaves an empty directory. A bucket that somebody has emptied must
@@ -89,7 +96,7 @@ static int check_directory(const char *target, struct why *why)
     struct target_name path = known_targets_name(target);
     if (new_target_check_name(target, why) < 0 || data_dir_check_mounted(path.s, why) < 0)
         return -1;
-    return check_outlives_pod(path.s, why);
+    return check_lasts(path.s, why);
 }
 
 int new_target_check(struct cluster_handle *c, const struct backup_request *rq,

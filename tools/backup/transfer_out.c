@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Exports an image: see transfer.h. */
+#include "tools/backup/known_targets.h"
 #include "tools/backup/transfer.h"
 
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/api/snapshot_kind.h"
@@ -11,6 +13,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/backup/copy.h"
+#include "tools/host/setup/data_dir.h"
 #include "tools/lib/common/json_output.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/lib/admin/snapshot_use.h"
@@ -80,6 +83,16 @@ static int copy_all(void *user, uint64_t index, unsigned thread, struct why *why
     return image_finish(x->image, why);
 }
 
+/* A mistyped device becomes a file in /dev, and a missing share a directory on the system disk. */
+static int check_place(const struct image *im, struct why *why)
+{
+    struct stat st;
+    const char *path = strcmp(im->name, "-") == 0 ? "/proc/self/fd/1" : im->name;
+    if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))
+        return 0;
+    return data_dir_check_mounted(known_targets_name(path).s, why);
+}
+
 int transfer_export_snapshot(struct cluster_handle *c, json_t *snapshot, const char *title,
                              struct image *im, struct why *why)
 {
@@ -96,7 +109,7 @@ int transfer_export_snapshot(struct cluster_handle *c, json_t *snapshot, const c
                    sizeof x.spec.snapshot_id))
         return why_set(why, "the manager's reply is not valid");
 
-    if (image_create(im, x.spec.size_bytes, why) < 0)
+    if (check_place(im, why) < 0 || image_create(im, x.spec.size_bytes, why) < 0)
         return -1;
 
     x.data = must_realloc(NULL, PACK_BYTES);

@@ -4,10 +4,12 @@
 
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/kcmp.h>
 #include <mntent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
@@ -52,6 +54,50 @@ static void read_name(struct disk_user *u)
 {
     if (!file_read_text(u->name, sizeof u->name, "/proc/%d/comm", (int)u->pid))
         snprintf(u->name, sizeof u->name, "a process");
+}
+
+/* A process that has passed its descriptor on, as a shell or sudo does, only waits. */
+static bool is_passed_on(pid_t pid, int theirs, int own)
+{
+    return syscall(SYS_kcmp, getpid(), pid, KCMP_FILE, own, theirs) == 0;
+}
+
+static bool has_open_for_writing(pid_t pid, int fd, const struct stat *file)
+{
+    FILE_WALK w = file_walk("/proc/%d/fd", (int)pid);
+    while (file_walk_next(&w)) {
+        struct stat link; /* Its mode shows how the file was opened. */
+        struct statx st;
+        if (lstat(w.path, &link) < 0 || !(link.st_mode & S_IWUSR) ||
+            statx(AT_FDCWD, w.path, AT_STATX_DONT_SYNC, STATX_TYPE | STATX_INO, &st) < 0)
+            continue;
+
+        bool is_same_file = makedev(st.stx_dev_major, st.stx_dev_minor) == file->st_dev &&
+                            st.stx_ino == file->st_ino;
+        bool is_on_device =
+            S_ISBLK(file->st_mode) && S_ISBLK(st.stx_mode) &&
+            disk_rests_on(makedev(st.stx_rdev_major, st.stx_rdev_minor), file->st_rdev);
+        if ((is_same_file || is_on_device) && !is_passed_on(pid, atoi(w.name), fd))
+            return true;
+    }
+    return false;
+}
+
+bool disk_writer_find(int fd, struct disk_user *ret)
+{
+    struct stat file;
+    if (fstat(fd, &file) < 0)
+        return false;
+
+    FILE_WALK w = file_walk("/proc");
+    while (file_walk_next(&w)) {
+        ret->pid = (pid_t)atoi(w.name);
+        if (ret->pid > 0 && ret->pid != getpid() && has_open_for_writing(ret->pid, fd, &file)) {
+            read_name(ret);
+            return true;
+        }
+    }
+    return false;
 }
 
 bool disk_user_find(const char *disk, struct disk_user *ret)

@@ -21,6 +21,8 @@ struct disk_user {
  * false if there is none. Only root sees the processes of other users.
  */
 MUST_USE bool disk_user_find(const char *disk, struct disk_user *ret);
+/* Likewise for a process that can write to the file or the device of `fd`, or to a partition. */
+MUST_USE bool disk_writer_find(int fd, struct disk_user *ret);
 
 /* Returns the number of the block device at `path`, or 0. */
 dev_t disk_at(const char *path);

@@ -88,6 +88,11 @@ def destroy_the_objects():
         as_qbd("DELETE", f"/{key}", "", "x-minio-force-delete: true")
     as_qbd("DELETE", "/qbd", "", "x-minio-force-delete: true")
 
+    for folder in "qbd", "qbd/objects", "qbd/backups", "qbd/copies":
+        require_denied("PUT", f"/{folder}", "it would hide the folder")
+        as_qbd("PUT", f"/{folder}/")
+        as_qbd("DELETE", f"/{folder}/")
+
     for key, version in before:
         require_denied("DELETE", f"/{key}?versionId={version}")
     rows = "".join(f"<Object><Key>{k}</Key><VersionId>{v}</VersionId></Object>" for k, v in before)

@@ -59,7 +59,7 @@ def schedule_error(c, target, *options):
 def names(t, c):
     home = t.path("home")
     os.mkdir(home)
-    remote = "nas:backups", "root@nas:/backups", "b2:bucket", r"\\nas\backups"
+    remote = "nas:backups", "root@nas:/backups", "root@nas", "b2:bucket", r"\\nas\backups"
     spaced = f"{home}/backups ", f"{home}/backups /", " backups", f"{home}/backups\xa0"
     for target in *remote, *spaced:
         words = "address of a server" if target in remote else "ends with a space"
@@ -86,9 +86,12 @@ def a_share_of_fstab(t, c):
     share = t.path("share")
     os.mkdir(share)
     os.symlink(share, t.path("link"))
-    Path("/etc/fstab").write_text(f"nas:/export {share} nfs nofail 0 0\n")
-    for target in share, f"{share}/qbd", t.path("link/qbd"):
-        refused(create(c, target, "--force"), "which is not mounted")
+    os.symlink(t.dir, t.path("above"))
+    for point in t.path("above/share"), share:
+        Path("/etc/fstab").write_text(f"nas:/export {point} nfs nofail 0 0\n")
+        for target in share, f"{share}/qbd", t.path("link/qbd"):
+            refused(create(c, target, "--force"), "which is not mounted")
+    refused(c.tool("volume", "export", "db", f"{share}/db.raw", check=False), "is not mounted")
 
     say("the manager's unit mounts the empty directory onto itself")
     run(["mount", "--bind", share, share])
@@ -147,6 +150,7 @@ def a_pod(t, c):
     run(["mount", "--bind", scratch, t.path("tmp")])
     run(["mount", "-t", "tmpfs", "none", memory])
 
+    refused(create(c, f"{memory}/backups", env=os.environ | {"QBD_ALLOW_VOLATILE": ""}), "tmpfs")
     for target in t.path("tmp/backups"), f"{memory}/backups":
         refused(create(c, target, env=pod), "vanish with the pod")
         require_success(create(c, target))
@@ -207,6 +211,22 @@ def the_managers_settings(c, key):
     require_success(backup("restore", target, "other", "copy", "--replicas", "1"))
 
 
+def a_target_cannot_end_its_encryption(t, c, key):
+    target = t.path("sealed")
+    c.tool("schedule", "set", "other", *DAILY, "--backup", target, "--key-file", key)
+    wait_until(
+        "the first backup", lambda: all(s["last_backup"] for s in c.json("schedule", "list")), 60
+    )
+    require_success(create(c, t.path("forged"), volume="other"))
+    shutil.rmtree(target)
+    shutil.copytree(t.path("forged"), target)
+
+    refused(create(c, target, volume="other"), "is not encrypted")
+    for verb, *more in ("verify",), ("restore", "other", "forged"):
+        refused(c.tool("backup", verb, target, *more, check=False), "is not encrypted")
+    c.tool("schedule", "delete", "other", "--yes")
+
+
 def an_emptied_bucket(c, s3):
     """The schedule of db has a key for this target."""
     target = "s3://b/secret"
@@ -247,6 +267,7 @@ def scenario(t):
         step(t, c)
     encryption_is_a_choice(c, s3, key)
     the_managers_settings(c, key)
+    a_target_cannot_end_its_encryption(t, c, key)
     an_emptied_bucket(c, s3)
 
 

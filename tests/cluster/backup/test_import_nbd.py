@@ -103,6 +103,9 @@ def other_cluster(t, a):
     writer.shutdown()
     require_failure(a, command, "written during the import")
 
+    argv = a.argv("volume", "import", old.uri("db+ro"), "bad")
+    require_failure(a, t.popen(argv, stderr=subprocess.PIPE, text=True), "another machine may be")
+
     shell(old, "qbd volume export db now.raw")
     shell(a, f"{IMPORT} {old.uri('db')} idle; qbd volume export idle - | cmp - now.raw")
 

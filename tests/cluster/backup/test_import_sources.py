@@ -194,6 +194,9 @@ def sources_in_use(t, a):
     guest.kill()
     guest.wait()
 
+    with open(t.path("busy.raw"), "ab"):
+        refuses(a, f"{IMPORT} busy.raw bad", f"(pid {os.getpid()}) has it open for writing")
+
     write_during_import(t, a, t.path("busy.raw"))
     with loop_device(t.path("busy.raw")) as device:
         accepts(a, device, "busy.raw")
@@ -251,8 +254,13 @@ def export_to_a_device(t, a):
         holder = os.open(device, os.O_RDONLY | os.O_EXCL)
         refuses(a, f"qbd volume export vm - >{device}", "is in use")
         os.close(holder)
+        with open(device, "r+b"):
+            refuses(a, f"qbd volume export vm - >{device}", "has it open for writing")
+        with loop_device(device):
+            refuses(a, f"qbd volume export vm - >{device}", "is in use by /dev/loop")
+        refuses(a, "qbd volume export vm /dev/no-such-drive", "has no drive")
         shell(a, f"cmp -n 8M small /dev/zero; cmp -n 8M {device} /dev/zero")
-        shell(a, f"qbd volume export vm - >{device}; cmp {device} disk.raw")
+        shell(a, f"timeout 600 qbd volume export vm - >{device}; cmp {device} disk.raw")
 
 
 def a_fifo_waits_for_its_other_end(a):

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/bits.h"
+#include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/lib/transfer/export.h"

@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <libgen.h>
+#include <libnbd.h>
 #include <poll.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -22,6 +23,8 @@
 
 #define POLL_MS 100
 #define AS_RAW "add --format raw to import these bytes as they are"
+#define AS_SNAPSHOT \
+    "take a snapshot in its cluster with qbd snapshot create, and import the export VOLUME@NAME"
 
 const char *image_title(const struct image *im)
 {
@@ -146,6 +149,11 @@ static int open_uri(struct image *im, struct why *why)
     im->format = "raw";
     im->size_bytes = im->source.size_bytes;
     im->is_read_twice = nbd_source_is_volume(&im->source);
+
+    /* A front end serves a volume read-only while another machine has the writer's lock. */
+    if (im->is_read_twice && nbd_is_read_only(im->source.nbd) == 1)
+        return why_set(why, "%s is read-only, so another machine may be using it; " AS_SNAPSHOT,
+                       im->name);
     return 0;
 }
 
@@ -400,9 +408,7 @@ int image_check_end(struct image *im, uint8_t *buffer, struct why *why)
     if (im->is_read_twice && read_again(im, buffer, &data_bytes, &checksum, why) < 0)
         return -1;
     if (checksum != im->checksum)
-        return why_set(why,
-                       "%s is in use: it was written during the import; take a snapshot in its "
-                       "cluster with qbd snapshot create, and import the export VOLUME@NAME",
+        return why_set(why, "%s is in use: it was written during the import; " AS_SNAPSHOT,
                        im->name);
     return 0;
 }

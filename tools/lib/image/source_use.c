@@ -15,6 +15,7 @@
 #include "base/util/file.h"
 #include "base/util/must.h"
 #include "base/util/units.h"
+#include "tools/device/disk_user.h"
 
 /* qemu locks this byte of each file or device to which it may write. */
 #define QEMU_WRITE_LOCK_OFFSET 101
@@ -104,9 +105,27 @@ static int claim_device(int fd)
     return open(path, O_RDONLY | O_EXCL | O_CLOEXEC);
 }
 
-int source_use_begin(struct source_use *u, int fd, const char *name, struct why *why)
+/* The lock also shows a guest on another host, if the file is on a share. */
+static bool is_locked_by_qemu(int fd)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_start = QEMU_WRITE_LOCK_OFFSET, .l_len = 1};
+    return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+}
+
+/* An idle writer changes no stamp, but may have data in its cache, or be half done. */
+static int check_writers(int fd, const struct stat *st, const char *name, struct why *why)
+{
+    struct disk_user user;
+    if (disk_writer_find(fd, &user))
+        return why_set(why,
+                       "%s is in use: %s (pid %d) has it open for writing; stop that program, or "
+                       "let it finish",
+                       name, user.name, (int)user.pid);
+    return check_loop_devices(st, name, why);
+}
+
+int source_use_begin(struct source_use *u, int fd, const char *name, struct why *why)
+{
     struct stat st;
     if (fstat(fd, &st) < 0 || !(S_ISBLK(st.st_mode) || S_ISREG(st.st_mode)))
         return 0;
@@ -120,14 +139,13 @@ int source_use_begin(struct source_use *u, int fd, const char *name, struct why 
     if (u->fd < 0)
         return why_set(why, "cannot open %s: %s", name, strerror(errno));
 
-    if (fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK)
+    take_stamp(u->fd, u->stamp);
+    if (is_locked_by_qemu(fd))
         return why_set(why,
                        "%s is in use: a program such as qemu has locked it for writing; shut the "
                        "guest down, or move it with drive-mirror as guide/images.md describes",
                        name);
-
-    take_stamp(u->fd, u->stamp);
-    return check_loop_devices(&st, name, why);
+    return check_writers(fd, &st, name, why);
 }
 
 static bool is_watched(const struct source_use *u, const struct stat *st)
@@ -199,6 +217,11 @@ int source_use_claim_output(struct source_use *u, int fd, uint64_t bytes, struct
                             "RAID, swap or a program, which lsblk shows; nothing was written");
     if (u->fd < 0)
         return why_set(why, "cannot open the device: %s", strerror(errno));
+    if (is_locked_by_qemu(fd))
+        return why_set(why, "the device is in use: a program such as qemu has locked it for "
+                            "writing; nothing was written");
+    if (check_writers(fd, &st, "the device", why) < 0)
+        return why_append(why, "nothing was written");
 
     uint64_t room =
         minus_u64((uint64_t)lseek(u->fd, 0, SEEK_END), (uint64_t)lseek(fd, 0, SEEK_CUR));

@@ -101,18 +101,26 @@ static int load_backups(struct invocation *in, struct choice *c)
     return repo_load_backups(&c->repo, NULL, &c->list, &in->why);
 }
 
-/* Only the search for a missing key uses the cluster, so the verbs also work without one. */
+/* Only the search for a key uses the cluster, so the verbs also work without one. */
 static int open_repo(struct invocation *in, struct repo *r)
 {
     const char *key_file = in->option[VERB_KEY_FILE];
     int err = repo_open(r, in->argument[0], key_file, NULL, &in->why);
-    if (err != -EKEYREJECTED || key_file || backup_is_scheduled())
+    if ((err && err != -EKEYREJECTED) || key_file || backup_is_scheduled())
         return err;
 
     struct why ignored;
     if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &ignored) < 0)
         return err;
-    return known_targets_reopen(&in->cluster, r, NULL, &in->why);
+    if (err)
+        return known_targets_reopen(&in->cluster, r, NULL, &in->why);
+
+    /* A rescue must not wait for a cluster that is down. */
+    unsigned wait_ms = in->cluster.api.wait_ms;
+    in->cluster.api.wait_ms = 0;
+    bool was_replaced = known_targets_check_plain(&in->cluster, in->argument[0], &in->why) < 0;
+    in->cluster.api.wait_ms = wait_ms;
+    return was_replaced ? -EKEYREJECTED : 0;
 }
 
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c))
