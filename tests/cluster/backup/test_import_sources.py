@@ -266,7 +266,7 @@ def export_to_a_device(t, a):
 def a_fifo_waits_for_its_other_end(a):
     shell(a, "mkfifo fifo")
     for command in f"{IMPORT} fifo bad", "qbd volume export vm fifo":
-        refuses(a, f"timeout --preserve-status -k 60 1 {command}", "interrupted")
+        refuses(a, f"timeout --foreground --preserve-status -k 60 1 {command}", "interrupted")
     shell(a, f"(sleep 1; cat disk.raw >fifo) & {IMPORT} fifo late")
     shell(a, "(sleep 1; cat fifo >out) & qbd volume export late fifo; wait; cmp out disk.raw")
 
