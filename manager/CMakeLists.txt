@@ -2,7 +2,7 @@
 add_compile_options(${QBD_COVERAGE_OPTIONS})
 
 # The qbd command links this library too, so that it works without a manager.
-library(qbd_analysis plan inventory health metrics USES qbd_base m)
+library(qbd_analysis plan inventory health/common health metrics USES qbd_base m)
 library(qbd_manager catalog history login control space api jobs schedule mirror watch routes
   join . USES qbd_analysis qbd_volume)
 

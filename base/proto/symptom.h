@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The symptoms that a shard observes of its own disk. They are further bits of shard_summary.flags.
  *
- * A symptom is not yet a problem. manager/health/disk_judgment.h compares it with those of
+ * A symptom is not yet a problem. manager/health/common/disk_judgment.h compares it with those of
  * the other disks and with the disk's past. */
 #ifndef QBD_BASE_PROTO_SYMPTOM_H
 #define QBD_BASE_PROTO_SYMPTOM_H

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Reads and writes the record of a host. manager/health/host_record.h has its struct. */
+/* Reads and writes the record of a host. manager/health/common/host_record.h has its struct. */
 #ifndef QBD_MANAGER_CATALOG_HOST_RECORD_H
 #define QBD_MANAGER_CATALOG_HOST_RECORD_H
 
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
-#include "manager/health/host_record.h"
+#include "manager/health/common/host_record.h"
 
 #define HOST_KIND "host"
 

@@ -5,7 +5,7 @@
 
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
-#include "manager/health/problems.h"
+#include "manager/health/common/problems.h"
 
 #define VOLUME_KIND "volume"
 

@@ -13,17 +13,6 @@ struct judgment health_judge(const struct health_input *in, const struct invento
     return judgment_of_disk(in->inventory, disk, disk_marks(in, disk), in->wall_clock_s);
 }
 
-/* If no shard has a flag any more, the disk's last status is out of date. */
-static bool is_flagged(const struct inventory_node *disk)
-{
-    return inventory_disk_summary(disk).flags != 0;
-}
-
-const char *disk_failure(const struct inventory_node *disk)
-{
-    return disk->status.failure && is_flagged(disk) ? disk->status.failure : NULL;
-}
-
 /* Adds the problems that a disk reports about itself. */
 static void check_flags(const struct inventory_node *disk, struct problems *p)
 {

@@ -4,7 +4,7 @@
 #define QBD_MANAGER_HEALTH_GROUP_VERDICT_H
 
 #include "manager/health/health.h"
-#include "manager/health/problems.h"
+#include "manager/health/common/problems.h"
 
 #define VERDICT_REPORTS_MAX 16u
 

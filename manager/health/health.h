@@ -10,9 +10,9 @@
 #define QBD_MANAGER_HEALTH_HEALTH_H
 
 #include "base/proto/table.h"
-#include "manager/health/disk_judgment.h"
-#include "manager/health/host_record.h"
-#include "manager/health/problems.h"
+#include "manager/health/common/disk_judgment.h"
+#include "manager/health/common/host_record.h"
+#include "manager/health/common/problems.h"
 
 /* A live volume of the catalog that no disk reports. */
 struct health_missing {

@@ -74,8 +74,6 @@ void health_check_outages(const struct health_input *in, struct problems *p);
 
 struct health_disk disk_marks(const struct health_input *in, const struct inventory_node *disk);
 struct judgment health_judge(const struct health_input *in, const struct inventory_node *disk);
-/* Returns why the daemon runs only to report its failure, or NULL. */
-const char *disk_failure(const struct inventory_node *disk);
 /* Adds the problems that affect all volumes of the disk. */
 void health_check_disk(const struct health_input *in, const struct inventory_node *disk,
                        struct problems *p);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A set of problems: see problems.h. */
-#include "manager/health/problems.h"
+#include "manager/health/common/problems.h"
 
 #include <inttypes.h>
 #include <stdarg.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A set of problems. A problem is identified by its code and its subject, so a cause that affects
  * many volumes is one problem. The first description of a problem is kept. */
-#ifndef QBD_MANAGER_HEALTH_PROBLEMS_H
-#define QBD_MANAGER_HEALTH_PROBLEMS_H
+#ifndef QBD_MANAGER_HEALTH_COMMON_PROBLEMS_H
+#define QBD_MANAGER_HEALTH_COMMON_PROBLEMS_H
 
 #include "base/api/remedy.h"
 #include "base/proto/cluster.h"

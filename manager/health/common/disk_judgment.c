@@ -1,11 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See disk_judgment.h. A disk is slow or unreliable only in comparison with the others. If most
  * disks have a symptom, the cause is not in the disks, and moving data would add to the trouble. */
-#include "manager/health/health_internal.h"
+#include "manager/health/common/disk_judgment.h"
 
 #define PEERS_COMPARED 16u
 #define INCIDENT_S 60u
 #define INCIDENTS_KEPT_S 86400u
+
+/* If no shard has a flag any more, the disk's last status is out of date. */
+static bool is_flagged(const struct inventory_node *disk)
+{
+    return inventory_disk_summary(disk).flags != 0;
+}
+
+const char *disk_failure(const struct inventory_node *disk)
+{
+    return disk->status.failure && is_flagged(disk) ? disk->status.failure : NULL;
+}
 
 /* The clock of an earlier leader may have been ahead. */
 static uint64_t age_s(struct incidents past, uint64_t now_s)

@@ -4,8 +4,8 @@
  * The status, the planner and the commands that empty a disk or stop a host all use
  * judgment_of_disk(). The functions are pure. The leading manager keeps the time and the disk's
  * past. */
-#ifndef QBD_MANAGER_HEALTH_DISK_JUDGMENT_H
-#define QBD_MANAGER_HEALTH_DISK_JUDGMENT_H
+#ifndef QBD_MANAGER_HEALTH_COMMON_DISK_JUDGMENT_H
+#define QBD_MANAGER_HEALTH_COMMON_DISK_JUDGMENT_H
 
 #include "manager/inventory/inventory.h"
 #include "manager/plan/plan.h"
@@ -62,5 +62,7 @@ struct incidents {
 uint32_t incidents_count(struct incidents past, uint64_t now_s);
 /* Adds an incident, unless the last one is less than a minute old. */
 struct incidents incidents_add(struct incidents past, uint64_t now_s);
+/* Returns why the daemon runs only to report its failure, or NULL. */
+const char *disk_failure(const struct inventory_node *disk);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See host_record.h. */
-#include "manager/health/host_record.h"
+#include "manager/health/common/host_record.h"
 
 #include "base/util/uuid.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The catalog's record of a host. It is defined here because the health of a cluster depends on it.
  * manager/catalog/host_record.h has the functions that need a catalog. */
-#ifndef QBD_MANAGER_HEALTH_HOST_RECORD_H
-#define QBD_MANAGER_HEALTH_HOST_RECORD_H
+#ifndef QBD_MANAGER_HEALTH_COMMON_HOST_RECORD_H
+#define QBD_MANAGER_HEALTH_COMMON_HOST_RECORD_H
 
 #include "base/proto/cluster.h"
 #include "base/status/fields.h"
