@@ -52,7 +52,7 @@ static void on_term_end(struct manager *m)
     mirrors_abort(m->mirrors);
     observer_end(m);
     json_object_clear(m->host_reports);
-    json_object_clear(m->leftovers);
+    leftovers_clear(m);
 }
 
 int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret)
@@ -141,7 +141,7 @@ void manager_free(struct manager *m)
 
     json_decref(m->client_changes);
     json_decref(m->host_reports);
-    json_decref(m->leftovers);
+    leftovers_clear(m);
     outage_watch_free(m->outages);
     logins_free(m->logins);
     inventory_free(m->inventory);

@@ -44,6 +44,8 @@ static const struct remedy remedies[] = {
     {"skip_encryption", "add --no-encryption", "do without encryption", .repeat = "no_encryption"},
     {"give_key", "give a key with --key-file", .neutral = "give a key file"},
     {"lower_replicas", "choose fewer --replicas", .neutral = "choose fewer replicas"},
+    {"one_replica", "`qbd volume create` needs `--replicas 1`",
+     .neutral = "a new volume can have only 1 replica"},
     {"join_as name", "join with --name {name}", .neutral = "join with the name {name}"},
     {"join_as_another", "join with another --name", .neutral = "join with another name"},
     {"name_token", "create the token with --name", .neutral = "create the token with a name"},

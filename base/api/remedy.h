@@ -53,6 +53,7 @@
 #define DO_SKIP_ENCRYPTION REMEDY("skip_encryption")
 #define DO_GIVE_KEY REMEDY("give_key")
 #define DO_LOWER_REPLICAS REMEDY("lower_replicas")
+#define DO_ONE_REPLICA REMEDY("one_replica")
 #define DO_JOIN_AS REMEDY("join_as %s")
 #define DO_JOIN_AS_ANOTHER REMEDY("join_as_another")
 #define DO_NAME_THE_TOKEN REMEDY("name_token")

@@ -287,8 +287,8 @@ struct manager {
     const struct api_route *routes; /* The last one has no path. */
     struct pki_authority authority; /* As in struct manager_options. */
     json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
-    json_t *leftovers;      /* As in struct health_input. */
-    json_t *host_reports;   /* As in struct health_input. */
+    struct leftovers leftovers;
+    json_t *host_reports; /* As in struct health_input. */
     struct server server;
     struct timer close_timer;
     void (*on_closed)(void *user); /* Set while the manager closes. */

@@ -10,6 +10,8 @@
 #include "base/api/attachment_id.h"
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
+#include "base/util/must.h"
+#include "base/util/text.h"
 
 #define SILENT_NS (60 * NS_PER_S) /* A host reports four times in this period. */
 
@@ -77,23 +79,37 @@ bool health_owner_is_down(const struct health_input *in, const struct label *lab
     return false;
 }
 
-static void set_state(json_t *by_host, const char *host, const char *state, bool can_be_fenced)
+static struct attachment_state *find_state(const struct attachment_states *all, const char *host)
 {
-    json_object_set_new(by_host, host,
-                        json_pack("{so ss sb}", "host", json_lossy_string(host), "state", state,
-                                  "can_be_fenced", can_be_fenced));
+    for (size_t i = 0; i < all->n; i++)
+        if (strcmp(all->at[i].host, host) == 0)
+            return &all->at[i];
+    return NULL;
+}
+
+static void set_state(struct attachment_states *all, const char *host, const char *state,
+                      bool can_be_fenced)
+{
+    struct attachment_state *a = find_state(all, host);
+    if (!a) {
+        all->at = must_realloc(all->at, (all->n + 1) * sizeof *all->at);
+        a = &all->at[all->n++];
+    }
+
+    *a = (struct attachment_state){.state = state, .can_be_fenced = can_be_fenced};
+    TEXT_SET(a->host, host);
 }
 
 /* Records the state that a front end or a host has reported, if the label accepts its token. The
  * state "fenced" needs no valid token, but replaces no other state. */
-static void take_state(json_t *by_host, const struct label *label, const char *host,
+static void take_state(struct attachment_states *all, const struct label *label, const char *host,
                        const char *token_text, const char *state)
 {
     uint64_t token = strtoull(token_text ? token_text : "", NULL, 16);
     if (label_accepts_token(label, token))
-        set_state(by_host, host, state, label_find_token(label, token, NULL));
-    else if (strcmp(state, "fenced") == 0 && !json_object_get(by_host, host))
-        set_state(by_host, host, state, true);
+        set_state(all, host, state, label_find_token(label, token, NULL));
+    else if (strcmp(state, "fenced") == 0 && !find_state(all, host))
+        set_state(all, host, state, true);
 }
 
 /* Returns true if the host's report about this volume counts. A client host may lie, and can
@@ -113,7 +129,7 @@ static bool has_foreign_token(const struct label *label, const char *host, json_
 }
 
 static void take_host_reports(const struct health_input *in, const struct inventory_group *g,
-                              json_t *writers, json_t *by_host)
+                              json_t *writers, struct attachment_states *all)
 {
     const char *host;
     json_t *report;
@@ -131,40 +147,58 @@ static void take_host_reports(const struct health_input *in, const struct invent
         bool is_outdated = is_silent_since(in, received_ns(report)) ||
                            (json_object_get(writers, host) && strcmp(state, "idle") == 0);
         if (!is_outdated)
-            take_state(by_host, &g->membership.label, host, json_text_or(attachment, "token", ""),
+            take_state(all, &g->membership.label, host, json_text_or(attachment, "token", ""),
                        state);
     }
 }
 
-json_t *health_attachments(const struct health_input *in, const struct inventory_group *g)
+struct attachment_states health_attachments(const struct health_input *in,
+                                            const struct inventory_group *g)
 {
     const struct label *label = &g->membership.label;
-    json_t *all = json_array(), *value;
-    const char *host;
+    struct attachment_states all = {0};
     if (label_is(label, IS_RESTORING))
         return all;
 
     /* Each source overrides the earlier ones: the label, the front ends, and the hosts' reports. */
-    json_auto_t *by_host = json_object(), *writers = health_volume_writers(in, g->id);
     for (struct host_token t = {0}; label_next_attachment(label, &t);)
-        set_state(by_host, t.host, "unknown", true);
+        set_state(&all, t.host, "unknown", true);
 
-    json_object_foreach(writers, host, value)
-        take_state(by_host, label, host, json_string_value(value), "connected");
-    take_host_reports(in, g, writers, by_host);
+    json_auto_t *writers = health_volume_writers(in, g->id);
+    json_t *token;
+    const char *host;
+    json_object_foreach(writers, host, token)
+        take_state(&all, label, host, json_string_value(token), "connected");
+    take_host_reports(in, g, writers, &all);
 
-    json_object_foreach(by_host, host, value) {
-        bool is_fenced = strcmp(json_text_or(value, "state", ""), "fenced") == 0;
-        if (!is_fenced && !json_object_get(writers, host) && attached_host_is_down(in, host))
-            json_put_text(value, "state", "host_down");
-
-        struct host_token own;
-        if (label_find_attachment(label, host, &own))
-            json_put_text(value, "attachment_id", attachment_id_of_token(own.token).text);
-
-        json_array_append(all, value);
+    for (size_t i = 0; i < all.n; i++) {
+        struct attachment_state *a = &all.at[i];
+        bool is_fenced = strcmp(a->state, "fenced") == 0;
+        if (!is_fenced && !json_object_get(writers, a->host) && attached_host_is_down(in, a->host))
+            a->state = "host_down";
     }
     return all;
+}
+
+json_t *health_describe_attachments(const struct health_input *in, const struct inventory_group *g)
+{
+    struct attachment_states all = health_attachments(in, g);
+    json_t *array = json_array();
+
+    for (size_t i = 0; i < all.n; i++) {
+        json_t *o = json_object();
+        json_put_text(o, "host", all.at[i].host);
+        json_put_text(o, "state", all.at[i].state);
+        json_put_flag(o, "can_be_fenced", all.at[i].can_be_fenced);
+
+        struct host_token own;
+        if (label_find_attachment(&g->membership.label, all.at[i].host, &own))
+            json_put_text(o, "attachment_id", attachment_id_of_token(own.token).text);
+        json_array_append_new(array, o);
+    }
+
+    free(all.at);
+    return array;
 }
 
 static void check_attachment(const struct health_input *in, const struct label *label,
@@ -219,11 +253,8 @@ static void check_attachment(const struct health_input *in, const struct label *
 void health_check_attachments(const struct health_input *in, const struct inventory_group *g,
                               struct problems *p)
 {
-    json_auto_t *all = health_attachments(in, g);
-    json_t *attachment;
-    size_t i;
-
-    json_array_foreach(all, i, attachment)
-        check_attachment(in, &g->membership.label, json_text_or(attachment, "host", ""),
-                         json_text_or(attachment, "state", ""), p);
+    struct attachment_states all = health_attachments(in, g);
+    for (size_t i = 0; i < all.n; i++)
+        check_attachment(in, &g->membership.label, all.at[i].host, all.at[i].state, p);
+    free(all.at);
 }

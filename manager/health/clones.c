@@ -8,14 +8,13 @@ static const struct snapshot_row *find_row(const struct health_input *in,
                                            const struct clone_base *base, bool *ret_gone)
 {
     const struct inventory_group *g = inventory_find_group(in->inventory, base->group);
-    const struct group_table *table = NULL;
-    bool current = in->snapshots_of && in->snapshots_of(in->user, base->group, &table);
-    const struct snapshot_row *row = table_find_id(table, &base->snapshot.id);
+    struct health_facts origin = health_facts(in, base->group);
+    const struct snapshot_row *row = table_find_id(origin.snapshots, &base->snapshot.id);
 
     /* A missing row proves that only in a current table of a group with a majority. */
     bool has_majority = g && membership_has_quorum(&g->membership, inventory_working_voters(g));
     *ret_gone = (g && g->membership.label.state == LABEL_DELETED) ||
-                (current && has_majority && !(row && snapshot_has_data(row)));
+                (origin.has_current_snapshots && has_majority && !(row && snapshot_has_data(row)));
     return row;
 }
 
@@ -37,11 +36,8 @@ json_t *health_describe_base(const struct health_input *in, const struct clone_b
 uint32_t health_count_hidden_snapshots(const struct health_input *in,
                                        const struct inventory_group *lead)
 {
-    const struct group_table *table = NULL;
+    const struct group_table *table = health_facts(in, lead->id).snapshots;
     uint32_t n = 0;
-    if (in->snapshots_of)
-        in->snapshots_of(in->user, lead->id, &table);
-
     for (unsigned i = 0; i < table_n_rows(table); i++)
         n += table->row[i].state == SNAPSHOT_HIDDEN;
 

@@ -58,6 +58,11 @@ json_t *health_sort(json_t *array)
     return sort_by(array, "name");
 }
 
+static json_t *text_or_null(const char *text)
+{
+    return json_text_or_null(text ? text : "");
+}
+
 /* ---- volumes ---- */
 
 /* Describes the members that a volume has on one disk. */
@@ -65,14 +70,14 @@ static json_t *member_json(const struct health_input *in, const struct disk_shar
 {
     const struct copy *c = &s->copy;
     char id[37];
-    json_t *o =
-        json_pack("{s:s, s:s?, s:s, s:s, s:s}", "disk", c->name, "host",
-                  c->disk ? c->disk->node.host : NULL, "id", uuid_format(c->identity, id), "role",
-                  !s->votes       ? "learner"
-                  : c->is_witness ? "witness"
-                                  : "voter",
-                  "state", copy_state_name(c->state));
-    health_count(o, "part_count", s->n_parts);
+    json_t *o = json_object();
+
+    json_put_text(o, "disk", c->name);
+    json_object_set_new(o, "host", c->disk ? json_lossy_string(c->disk->node.host) : json_null());
+    json_put_text(o, "id", uuid_format(c->identity, id));
+    json_put_text(o, "role", !s->votes ? "learner" : c->is_witness ? "witness" : "voter");
+    json_put_text(o, "state", copy_state_name(c->state));
+    json_put_count(o, "part_count", s->n_parts);
     if (s->n_parts == 1 && member_position(c->identity) == POSITION_PARITY)
         json_put_flag(o, "parity", true);
 
@@ -82,13 +87,13 @@ static json_t *member_json(const struct health_input *in, const struct disk_shar
         return o;
     }
 
-    health_count(o, "position", s->position);
+    json_put_count(o, "position", s->position);
     if (inventory_member_works(c->member))
-        health_count(o, "behind", s->behind);
-    health_count(o, "used_bytes", s->used_bytes);
-    health_count(o, "snapshot_bytes", s->snapshot_bytes);
-    health_count(o, "resync_done_bytes", s->resync_done_bytes);
-    health_count(o, "resync_left_bytes", s->resync_left_bytes);
+        json_put_count(o, "behind", s->behind);
+    json_put_count(o, "used_bytes", s->used_bytes);
+    json_put_count(o, "snapshot_bytes", s->snapshot_bytes);
+    json_put_count(o, "resync_done_bytes", s->resync_done_bytes);
+    json_put_count(o, "resync_left_bytes", s->resync_left_bytes);
 
     /* The result may go to another thread, so it shares nothing with the inventory. */
     if (c->member->detail)
@@ -126,20 +131,44 @@ static void add_details(json_t *o, const struct verdict *v)
     const struct label *label = &v->group->membership.label;
     json_put_flag(o, "restoring", label_is(label, IS_RESTORING));
     json_object_set_new(o, "clients", client_list_split(label_clients(label)));
-    health_count(o, "voters", v->weakest.n_voters);
-    health_count(o, "up_to_date", v->weakest.n_up_to_date);
-    health_count(o, "copies", v->weakest.n_voters - v->weakest.n_witnesses);
-    health_count(o, "copies_up_to_date", v->weakest.n_current_copies);
-    health_count(o, "answering", v->weakest.n_answering);
-    health_count(o, "lost", v->weakest.n_lost);
-    health_count(o, "commit", v->commit);
+    json_put_count(o, "voters", v->weakest.n_voters);
+    json_put_count(o, "up_to_date", v->weakest.n_up_to_date);
+    json_put_count(o, "copies", v->weakest.n_voters - v->weakest.n_witnesses);
+    json_put_count(o, "copies_up_to_date", v->weakest.n_current_copies);
+    json_put_count(o, "answering", v->weakest.n_answering);
+    json_put_count(o, "lost", v->weakest.n_lost);
+    json_put_count(o, "commit", v->commit);
     json_object_set_new(o, "redundancy", redundancy_json(v));
 }
 
-static void list_voter(json_t *o, const struct copy *c)
+/* The names of the disks with a voter. */
+struct voter_lists {
+    json_t *disks, *witnesses;
+};
+
+static void list_voter(struct voter_lists lists, const struct copy *c)
 {
-    json_array_append_new(json_object_get(o, c->is_witness ? "witnesses" : "disks"),
-                          json_string(c->name));
+    json_array_append_new(c->is_witness ? lists.witnesses : lists.disks, json_string(c->name));
+}
+
+static void put_bytes(json_t *o, const struct verdict *v, const struct disk_share *shares,
+                      uint32_t n)
+{
+    uint64_t witness_bytes = 0, temporary_bytes = 0, raw_bytes = 0;
+    bool has_witness = false;
+    for (const struct disk_share *s = shares; s < shares + n; s++) {
+        bool is_witness = s->copy.is_witness && s->copy.member;
+        has_witness |= is_witness;
+        witness_bytes += is_witness ? s->temporary_bytes : 0;
+        temporary_bytes += s->temporary_bytes;
+        raw_bytes += s->raw_bytes;
+    }
+
+    if (has_witness)
+        json_put_count(o, "witness_bytes", witness_bytes);
+    if (verdict_is_coded(v))
+        json_put_count(o, "temporary_bytes", temporary_bytes);
+    json_put_count(o, "raw_bytes", raw_bytes);
 }
 
 /* Adds the lists of the volume's disks, and the sums of their bytes. */
@@ -148,32 +177,25 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
 {
     uint32_t n;
     struct disk_share *shares = verdict_shares(in, v, &n);
-
-    json_object_set_new(o, "witnesses", json_array());
-    json_object_set_new(o, "unavailable_disks", json_array());
-    if (detailed)
-        json_object_set_new(o, "members", json_array());
+    struct voter_lists voters = {json_array(), json_array()};
+    json_t *unavailable = json_array(), *members = detailed ? json_array() : NULL;
 
     for (const struct disk_share *s = shares; s < shares + n; s++) {
-        if (s->copy.is_witness && s->copy.member)
-            health_count(o, "witness_bytes", s->temporary_bytes);
-        if (verdict_is_coded(v))
-            health_count(o, "temporary_bytes", s->temporary_bytes);
-        health_count(o, "raw_bytes", s->raw_bytes);
-
         if (s->votes)
-            list_voter(o, &s->copy);
+            list_voter(voters, &s->copy);
         if (s->votes && s->copy.state != COPY_UP_TO_DATE && !copy_catches_up(&s->copy))
-            json_array_append_new(json_object_get(o, "unavailable_disks"),
-                                  json_string(s->copy.name));
+            json_array_append_new(unavailable, json_string(s->copy.name));
         if (detailed)
-            json_array_append_new(json_object_get(o, "members"), member_json(in, s));
+            json_array_append_new(members, member_json(in, s));
     }
 
-    sort_by(json_object_get(o, "disks"), NULL);
-    sort_by(json_object_get(o, "witnesses"), NULL);
-    if (detailed && layout_count_groups(&v->lead->membership.label) > 1)
-        sort_by(json_object_get(o, "members"), "disk");
+    bool has_parts = layout_count_groups(&v->lead->membership.label) > 1;
+    json_object_set_new(o, "disks", sort_by(voters.disks, NULL));
+    json_object_set_new(o, "witnesses", sort_by(voters.witnesses, NULL));
+    json_object_set_new(o, "unavailable_disks", unavailable);
+    if (detailed)
+        json_object_set_new(o, "members", has_parts ? sort_by(members, "disk") : members);
+    put_bytes(o, v, shares, n);
     free(shares);
 }
 
@@ -190,7 +212,7 @@ static void add_locality(json_t *o, const struct health_input *in, const struct 
 {
     struct host_name host = health_user_host(in->inventory, g);
     double share = host.s[0] ? health_local_share(in->inventory, g, host.s) : 0;
-    const char *state = in->locality_state ? in->locality_state(in->user, g->id) : NULL;
+    const char *state = health_facts(in, g->id).locality_state;
 
     json_object_set_new(o, "local_host", json_text_or_null(host.s));
     json_object_set_new(o, "local_share", host.s[0] ? json_real(share) : json_null());
@@ -263,70 +285,151 @@ json_t *health_rollback(const struct label *label)
                      (json_int_t)label->rollback_to, "message", rollback_message(label));
 }
 
-json_t *health_volume(const struct health_input *in, const struct inventory_group *g, bool detailed)
+/* The members that every VOLUME (openapi.json) has, also if no disk reports it. */
+struct volume_summary {
+    const char *name, *id, *health;
+    uint64_t size_bytes, used_bytes, snapshot_bytes, n_snapshots;
+    bool is_hidden;
+    const char *attached_to, *holder, *job; /* NULL or "" stands for none. */
+};
+
+static json_t *encode_summary(uint64_t id, struct volume_summary s)
 {
-    const struct label *label = &g->membership.label;
+    static const struct field fields[] = {
+        {FIELD("name", volume_summary, name)},
+        {FIELD("id", volume_summary, id)},
+        {FIELD("size_bytes", volume_summary, size_bytes)},
+        {FIELD("used_bytes", volume_summary, used_bytes)},
+        {FIELD("snapshot_bytes", volume_summary, snapshot_bytes)},
+        {FIELD("health", volume_summary, health)},
+        {FIELD("snapshots", volume_summary, n_snapshots)},
+        {FIELD("hidden", volume_summary, is_hidden)},
+        {0},
+    };
+    struct advice number = advice_format("%" PRIu64, id);
+    s.id = number.s;
+
+    json_t *o = fields_encode(fields, &s);
+    json_object_set_new(o, "attached_to", text_or_null(s.attached_to));
+    json_object_set_new(o, "holder", text_or_null(s.holder));
+    json_object_set_new(o, "job", text_or_null(s.job));
+    return o;
+}
+
+static json_t *summarize(const struct health_input *in, const struct inventory_group *g,
+                         const struct verdict *v)
+{
     static const char *const job[] = {
         [LABEL_REWRITE_FLATTEN] = "flatten", [LABEL_REWRITE_ROLLBACK] = "rollback"};
+    const struct label *label = &g->membership.label;
     struct inventory_space space = inventory_volume_space(in->inventory, g);
-    struct problems p = {0};
-    struct verdict v;
-    health_check_volume(in, g, &p, &v);
 
-    json_t *disks = json_array(), *problems = problems_finish(&p);
-    json_t *o = json_pack(
-        "{s:o, s:o, s:I, s:I, s:I, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
-        json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id), "size_bytes",
-        (json_int_t)g->membership.size_blocks * BLOCK_SIZE, "used_bytes",
-        (json_int_t)space.used_bytes, "snapshot_bytes", (json_int_t)space.snapshot_bytes, "health",
-        health_volume_level_name(v.level), "attached_to", json_text_or_null(label->attached_to),
-        "disks", disks, "replicas", label->n_replicas, "may_fail", v.may_fail, "holder",
-        json_text_or_null(v.leased ? v.holder : ""));
-    json_object_update_new(o,
-                           json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
-                                     "base", health_describe_base(in, &label->base), "job",
-                                     label->rewrite < ARRAY_LEN(job) ? job[label->rewrite] : NULL,
-                                     "hidden", label->flags & LABEL_HIDDEN));
+    struct volume_summary summary = {
+        .name = label->name,
+        .health = health_volume_level_name(v->level),
+        .size_bytes = (uint64_t)g->membership.size_blocks * BLOCK_SIZE,
+        .used_bytes = space.used_bytes,
+        .snapshot_bytes = space.snapshot_bytes,
+        .n_snapshots = space.n_snapshots,
+        .is_hidden = label->flags & LABEL_HIDDEN,
+        .attached_to = label->attached_to,
+        .holder = v->leased ? v->holder : NULL,
+        .job = label->rewrite < ARRAY_LEN(job) ? job[label->rewrite] : NULL,
+    };
+    return encode_summary(g->id, summary);
+}
 
-    health_count(o, "snapshots_version", label->table_version);
-    health_count(o, "hidden_snapshots", health_count_hidden_snapshots(in, g));
-    if (in->last_backup)
-        json_object_set_new(o, "last_backup", in->last_backup(in->user, g->id));
-    health_count(o, "part_count", layout_count_groups(label));
-    health_count(o, "sector_size_bytes", label_sector_bytes(label));
-    json_object_set_new(o, "erasure", json_text_or_null(label_is_coded(label) ? ERASURE_NAME : ""));
+static void add_label(json_t *o, const struct inventory_group *g, bool detailed)
+{
+    const struct label *label = &g->membership.label;
+    json_put_count(o, "replicas", label->n_replicas);
+    json_put_count(o, "snapshots_version", label->table_version);
+    json_put_count(o, "part_count", layout_count_groups(label));
+    json_put_count(o, "sector_size_bytes", label_sector_bytes(label));
+    json_object_set_new(o, "erasure", text_or_null(label_is_coded(label) ? ERASURE_NAME : NULL));
     json_put_text(o, "class", label->disk_class);
-    if (in->add_class)
-        in->add_class(in->user, g->id, o);
     json_put_flag(o, "csi_deleted", claim_is_deleted(label, g->id));
     json_put_flag(o, "csi_luks", claim_has_luks_header(label->name));
     json_put_flag(o, "secondary", label->mirror_role != MIRROR_PRIMARY);
     property_describe_all(label, detailed, o);
-    if (label_is_in_trash(label) && in->trash_entry)
-        json_object_set_new(o, "trash", in->trash_entry(in->user, g));
+}
 
+static void add_clients(json_t *o, const struct health_input *in, const struct inventory_group *g)
+{
+    const struct label *label = &g->membership.label;
     json_t *connected = json_array(), *hosts = json_array();
     for (struct host_token t = {0}; label_next_attachment(label, &t);)
         json_array_append_new(hosts, json_lossy_string(t.host));
+
     json_object_set_new(o, "attached_hosts", hosts);
-    json_object_set_new(o, "attachments", health_attachments(in, g));
+    json_object_set_new(o, "attachments", health_describe_attachments(in, g));
     json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(label).writer.name));
     json_put_flag(o, "writer_connected", health_writer_is_connected(in->inventory, g));
     json_put_count(o, "barred_writers", label_count_bars(label));
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);
-    health_count(o, "connections", v.n_clients);
+}
 
+json_t *health_volume(const struct health_input *in, const struct inventory_group *g, bool detailed)
+{
+    const struct label *label = &g->membership.label;
+    struct problems p = {0};
+    struct verdict v;
+    health_check_volume(in, g, &p, &v);
+
+    json_t *o = summarize(in, g, &v);
+    json_object_set_new(o, "may_fail", json_integer(v.may_fail));
+    json_object_set_new(o, "base", health_describe_base(in, &label->base));
+    json_put_count(o, "hidden_snapshots", health_count_hidden_snapshots(in, g));
+    json_put_count(o, "connections", v.n_clients);
+    if (in->describe)
+        in->describe(in->user, g, o);
+
+    add_label(o, g, detailed);
+    add_clients(o, in, g);
     add_locality(o, in, g);
     add_disks(o, in, &v, detailed);
 
     if (detailed) {
         add_details(o, &v);
         json_object_set_new(o, "rollback", health_rollback(label));
-        json_object_set(o, "problems", problems);
+        json_object_set_new(o, "problems", problems_finish(&p));
     }
 
-    json_decref(problems);
+    problems_free(&p);
+    return o;
+}
+
+json_t *health_missing_volume(const struct health_missing *volume)
+{
+    struct volume_summary summary = {.name = volume->name,
+                                     .health = health_volume_level_name(HEALTH_ERROR)};
+    json_t *o = encode_summary(volume->id, summary);
+    json_object_set_new(o, "base", json_null());
+    json_object_set_new(o, "disks", json_array());
+    json_object_set_new(o, "witnesses", json_array());
+    return o;
+}
+
+/* `v` is NULL for a part that no disk reports. */
+static json_t *part_json(const struct layout *layout, uint32_t index, const struct verdict *v,
+                         enum health_level level)
+{
+    struct stripe_set set = layout_stripe_set_of(layout, index);
+    struct voter_lists voters = {json_array(), json_array()};
+    for (unsigned i = 0; v && i < v->n_voters; i++)
+        list_voter(voters, &v->copy[i]);
+
+    json_t *o = json_object();
+    json_put_count(o, "index", index);
+    json_object_set_new(o, "id", json_sprintf("%" PRIu64, layout_group(layout, index)));
+    json_put_count(o, "offset_bytes", (uint64_t)set.block * BLOCK_SIZE);
+    json_put_count(o, "length_bytes", (stripe_set_end(&set) - set.block) * BLOCK_SIZE);
+    json_put_count(o, "width", set.width);
+    json_put_count(o, "used_bytes", v ? inventory_space(v->group).used_bytes : 0);
+    json_put_text(o, "health", health_volume_level_name(level));
+    json_object_set_new(o, "disks", voters.disks);
+    json_object_set_new(o, "witnesses", voters.witnesses);
     return o;
 }
 
@@ -336,42 +439,20 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
     json_t *parts = json_array();
 
     /* Each part begins as unavailable, and stays so if no disk reports it. */
-    for (uint32_t i = 0; i < layout.n_groups; i++) {
-        struct stripe_set set = layout_stripe_set_of(&layout, i);
-        uint64_t n_blocks = stripe_set_end(&set) - set.block;
-        json_array_append_new(
-            parts,
-            json_pack("{si so sI sI si si ss s[] s[]}", "index", (int)i, "id",
-                      json_sprintf("%" PRIu64, layout_group(&layout, i)), "offset_bytes",
-                      (json_int_t)set.block * BLOCK_SIZE, "length_bytes",
-                      (json_int_t)n_blocks * BLOCK_SIZE, "width", (int)set.width, "used_bytes", 0,
-                      "health", health_volume_level_name(HEALTH_ERROR), "disks", "witnesses"));
-    }
+    for (uint32_t i = 0; i < layout.n_groups; i++)
+        json_array_append_new(parts, part_json(&layout, i, NULL, HEALTH_ERROR));
 
     struct problems scratch = {0};
     struct verdict v;
     verdict_take(in, lead, &v);
     do {
-        json_t *part = json_array_get(parts, v.index);
         problems_select(&scratch, 0, NULL);
         health_check_part(in, &v, &scratch);
-        json_put_text(part, "health", health_volume_level_name(scratch.volume_level));
-        health_count(part, "used_bytes", inventory_space(v.group).used_bytes);
-        for (unsigned i = 0; i < v.n_voters; i++)
-            list_voter(part, &v.copy[i]);
+        json_array_set_new(parts, v.index, part_json(&layout, v.index, &v, scratch.volume_level));
     } while (verdict_next_part(in, &v));
 
     problems_free(&scratch);
     return parts;
-}
-
-json_t *health_missing_volume(const struct health_missing *volume)
-{
-    return json_pack("{s:o, s:o, s:i, s:i, s:i, s:s, s:n, s:[], s:[], s:n, s:i, s:n, s:n, s:b}",
-                     "name", json_lossy_string(volume->name), "id",
-                     json_sprintf("%" PRIu64, volume->id), "size_bytes", 0, "used_bytes", 0,
-                     "snapshot_bytes", 0, "health", "unavailable", "attached_to", "disks",
-                     "witnesses", "holder", "snapshots", 0, "base", "job", "hidden", false);
 }
 
 /* ---- disks ---- */
@@ -410,28 +491,31 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
                          uint32_t n_volumes)
 {
     struct shard_summary sum = inventory_disk_summary(disk);
-    char id[37];
-    json_t *o = json_pack("{s:s, s:s, s:s, s:s?, s:s, s:o}", "name", disk->node.name, "id",
-                          uuid_format(&disk->node.identity, id), "host", disk->node.host, "rack",
-                          disk_marks(in, disk).rack, "state", health_judge(in, disk).name,
-                          "address", json_lossy_string(disk->node.address));
-
-    health_count(o, "capacity_bytes", sum.capacity_bytes);
-    health_count(o, "used_bytes", sum.used_bytes);
-    health_count(o, "fill_percent", (uint64_t)health_disk_fill_percent(disk));
-    health_count(o, "volumes", n_volumes);
-
-    static const char *const keys[] = {"directory", "device", "serial"};
     struct health_disk marks = disk_marks(in, disk);
-    const char *texts[] = {marks.directory, marks.device, marks.serial};
-    for (size_t i = 0; i < ARRAY_LEN(keys); i++)
-        json_object_set_new(o, keys[i], json_text_or_null(texts[i] ? texts[i] : ""));
-    json_object_set_new(o, "class", json_text_or_null(marks.disk_class ? marks.disk_class : ""));
+    json_t *o = json_object();
+    char id[37];
+
+    json_put_text(o, "name", disk->node.name);
+    json_put_text(o, "id", uuid_format(&disk->node.identity, id));
+    json_put_text(o, "host", disk->node.host);
+    json_object_set_new(o, "rack", marks.rack ? json_lossy_string(marks.rack) : json_null());
+    json_put_text(o, "state", health_judge(in, disk).name);
+    json_put_text(o, "address", disk->node.address);
+
+    json_put_count(o, "capacity_bytes", sum.capacity_bytes);
+    json_put_count(o, "used_bytes", sum.used_bytes);
+    json_put_count(o, "fill_percent", (uint64_t)health_disk_fill_percent(disk));
+    json_put_count(o, "volumes", n_volumes);
+
+    json_object_set_new(o, "directory", text_or_null(marks.directory));
+    json_object_set_new(o, "device", text_or_null(marks.device));
+    json_object_set_new(o, "serial", text_or_null(marks.serial));
+    json_object_set_new(o, "class", text_or_null(marks.disk_class));
 
     if (disk->up) {
         json_object_set_new(o, "load", health_load(health_disk_usage(disk)));
     } else {
-        health_count(o, "silent_seconds", (in->now_ns - disk->heard_ns) / NS_PER_S);
+        json_put_count(o, "silent_seconds", (in->now_ns - disk->heard_ns) / NS_PER_S);
         json_put_text(o, "error", health_silence_cause(in, disk));
     }
     return o;

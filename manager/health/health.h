@@ -41,6 +41,35 @@ enum leftover_kind {
     LEFTOVER_DRAFT
 };
 
+/* An operation that a command has begun and not ended. */
+struct leftover {
+    enum leftover_kind kind;
+    char name[NAME_MAX_BYTES];     /* Of its host or its volume. */
+    char snapshot[NAME_MAX_BYTES]; /* Or "". */
+    uint64_t volume;               /* Or 0. */
+    char owner[2 * NAME_MAX_BYTES];
+    bool manages;               /* The host that joins was admitted as a manager. */
+    uint64_t age_s, deadline_s; /* From the deadline on, it is a problem. */
+
+    /* For manager/watch/leftovers.c: */
+    uint64_t since_ns;
+    bool is_inherited; /* It was overdue under the last leader. */
+};
+
+struct leftovers {
+    struct leftover *at;
+    size_t n;
+    json_t *index; /* A key of manager/watch/leftovers.c -> the place in `at`. */
+};
+
+/* What only the leader knows about a volume. It is zeroed if no manager leads. */
+struct health_facts {
+    const struct group_table *snapshots; /* The last known table, or NULL. */
+    bool has_current_snapshots;
+    const char *rewrite_obstacle; /* Why its rewrite has stalled, or NULL. */
+    const char *locality_state;   /* As in a VOLUME (openapi.json) that lacks a local copy. */
+};
+
 struct health_input {
     const struct inventory *inventory;
     uint64_t now_ns;
@@ -69,27 +98,16 @@ struct health_input {
     json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
     json_t *late_hosts;      /* The names of the storage hosts that may lack a removal. */
     json_t *host_records;    /* A host -> its record, for host_record_decode(). */
-    /* The operations that commands have begun and not ended. Each has `kind` (enum leftover_kind),
-     * `subject`, `owner`, `age_s` and `deadline_s`, which is the age from which it is a problem. */
-    json_t *leftovers;
+    struct leftovers leftovers;
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);
-    /* Sets *ret to the last known table of a group, and returns true if that table is current. */
-    bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
-    /* Returns the fraction of a volume's snapshot bytes that only clones in the trash keep. */
-    double (*trash_share)(void *user, uint64_t group);
-    /* Returns why the rewrite of a group has stalled, or NULL if it has not. */
-    const char *(*rewrite_obstacle)(void *user, uint64_t group);
-    /* Returns the member `trash` of a VOLUME (openapi.json). */
-    json_t *(*trash_entry)(void *user, const struct inventory_group *g);
-    /* Returns the `locality_state` of a VOLUME that lacks a local copy, or NULL if it is unknown.
-     */
-    const char *(*locality_state)(void *user, uint64_t group);
-    /* Adds the members `effective_class` and `heal_on_any_class` to a VOLUME. */
-    void (*add_class)(void *user, uint64_t group, json_t *volume);
-    /* Returns the member `last_backup` of a VOLUME. */
-    json_t *(*last_backup)(void *user, uint64_t group);
+    struct health_facts (*facts_of)(void *user, uint64_t volume);
+    /* Returns the fraction of a volume's snapshot bytes that only clones in the trash keep. It is
+     * too costly for facts_of(). */
+    double (*trash_share)(void *user, uint64_t volume);
+    /* Adds the members of a VOLUME (openapi.json) that only the leader knows and no check reads. */
+    void (*describe)(void *user, const struct inventory_group *g, json_t *volume);
     void *user;
 };
 

@@ -19,6 +19,11 @@ static inline uint32_t health_count_up(const struct inventory_nodes *nodes)
     return n;
 }
 
+static inline struct health_facts health_facts(const struct health_input *in, uint64_t volume)
+{
+    return in->facts_of ? in->facts_of(in->user, volume) : (struct health_facts){0};
+}
+
 /* ---- volumes.c ---- */
 
 /* Adds the problem that no disk reports the selected volume or part. */
@@ -35,8 +40,18 @@ bool health_check_witness_alone(const struct verdict *v, struct problems *p);
 
 /* ---- attachments.c ---- */
 
+struct attachment_states {
+    struct attachment_state {
+        char host[NAME_MAX_BYTES];
+        const char *state; /* It lives as long as the input (docs/reference/health.md). */
+        bool can_be_fenced;
+    } * at; /* The caller frees it. */
+    size_t n;
+};
+struct attachment_states health_attachments(const struct health_input *in,
+                                            const struct inventory_group *g);
 /* Returns the member `attachments` of a VOLUME (openapi.json). */
-json_t *health_attachments(const struct health_input *in, const struct inventory_group *g);
+json_t *health_describe_attachments(const struct health_input *in, const struct inventory_group *g);
 void health_check_attachments(const struct health_input *in, const struct inventory_group *g,
                               struct problems *p);
 /* Returns true if the volume is exclusive, and one of its hosts is down. */
@@ -134,6 +149,14 @@ struct advice health_advice_for_silent_managers(const struct inventory *inv);
 
 void health_check_leftovers(const struct health_input *in, struct problems *p);
 
+/* ---- protection.c ---- */
+
+struct schedule_counts {
+    uint64_t n, n_failed, n_overdue;
+};
+struct schedule_counts health_check_schedules(const struct health_input *in, struct problems *p);
+void health_check_mirrors(const struct health_input *in, struct problems *p);
+
 /* ---- remote_clients.c ---- */
 
 /* Sets `remote_clients`, `remote_client_count`, `local_clients` and `warnings` in the result of
@@ -142,8 +165,8 @@ void health_add_clients(const struct health_input *in, const char *host, json_t 
 /* Returns the condition that follows "HOST may stop", or "". A caller may print only the message of
  * the verdict, so that names a client too. */
 struct advice health_client_proviso(const struct health_input *in, const char *host);
-/* Returns the message of the note `remote_writers`, or NULL. */
-json_t *health_describe_remote_writers(const struct health_input *in);
+/* Returns the message of the note `remote_writers`, or "". */
+struct advice health_describe_remote_writers(const struct health_input *in);
 
 /* ---- space.c ---- */
 
@@ -159,8 +182,8 @@ unsigned health_layout_index(const struct label *label);
 /* Sets `available_bytes`, `replicas`, `classes` and `layouts` in the capacity of the status. */
 void health_add_available(const struct health_input *in, struct layout_counts layouts,
                           json_t *capacity);
-/* Returns the message of the note `too_few_hosts`, or NULL. */
-json_t *health_describe_missing_hosts(const struct health_input *in);
+/* Returns the message of the note `too_few_hosts`, or "". */
+struct advice health_describe_missing_hosts(const struct health_input *in);
 
 /* ---- usage.c ---- */
 
@@ -199,9 +222,10 @@ bool health_blame_certificate(const struct health_input *in, const char *host,
 
 /* Returns an object that maps each host whose version is known to the oldest one that it runs. */
 json_t *health_host_versions(const struct health_input *in);
-/* Sets `versions` and `format_level` in the status. Returns the message of the note
- * `upgrade_unfinished`, or NULL. */
-json_t *health_add_versions(const struct health_input *in, json_t *status);
+/* Sets `versions` and `format_level` in the status. */
+void health_add_versions(const struct health_input *in, json_t *status);
+/* Returns the message of the note `upgrade_unfinished`, or "". */
+struct advice health_describe_upgrade(const struct health_input *in);
 
 static inline struct host_record health_host_record(const struct health_input *in, const char *host)
 {

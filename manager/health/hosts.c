@@ -2,114 +2,164 @@
 /* Describes hosts, and checks their certificates. */
 #include "manager/health/health_internal.h"
 
-#include "base/rpc/principal.h"
-#include "base/util/parse.h"
+#include <stdlib.h>
 
-static void set_text(json_t *o, const char *key, const char *text)
+#include "base/rpc/principal.h"
+#include "base/util/must.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+
+enum host_role { HOST_CLIENT, HOST_STORAGE, HOST_MANAGER };
+
+/* The sum of a host's entries in the book. Only the book has the client hosts. */
+struct host {
+    char name[NAME_MAX_BYTES];
+    enum host_role role;
+    struct host_port address; /* Of a daemon, and if possible of one that answers. */
+    const char *nbd_address, *rack;
+    char manager_key[PKI_DIGEST_TEXT_BYTES];
+    uint64_t n_daemons, n_up, n_disks, n_witness_disks, capacity_bytes, used_bytes;
+    bool is_under_maintenance, has_client_key, manages_volumes;
+};
+
+static void add_disk(struct host *host, const struct health_input *in,
+                     const struct inventory_node *disk)
 {
-    json_object_set_new(o, key, json_string(text));
+    struct shard_summary sum = inventory_disk_summary(disk);
+    struct health_disk marks = disk_marks(in, disk);
+
+    host->n_disks++;
+    host->n_witness_disks += health_is_witness_disk(in, disk);
+    host->capacity_bytes += sum.capacity_bytes;
+    host->used_bytes += sum.used_bytes;
+    host->rack = marks.rack ? marks.rack : host->rack;
+    host->is_under_maintenance |= marks.maintenance;
 }
 
-/* Adds one daemon to the description of its host. */
-static void add_daemon(json_t *host, const struct health_input *in, const struct inventory_node *n)
+static void add_daemon(struct host *host, const struct health_input *in,
+                       const struct inventory_node *n)
 {
     struct host_port address;
-    if ((n->up || !json_object_get(host, "address")) &&
-        parse_host_port(n->node.address, &address) == 0)
-        json_put_text(host, "address", address.host);
+    if ((n->up || !*host->address.host) && parse_host_port(n->node.address, &address) == 0)
+        host->address = address;
     if (n->up && n->node.role == ROLE_FRONTEND)
-        json_put_text(host, "nbd_address", n->node.client_address);
+        host->nbd_address = n->node.client_address;
 
-    health_count(host, "daemons", 1);
-    health_count(host, "daemons_up", n->up);
-    int64_t n_up = json_number_or(host, "daemons_up", 0);
-    set_text(host, "state",
-             n_up == json_number_or(host, "daemons", 0) ? "up"
-             : n_up > 0                                 ? "degraded"
-                                                        : "down");
-
-    if (n->node.role == ROLE_MANAGER)
-        set_text(host, "role", "manager");
-    else if (strcmp(json_text_or(host, "role", ""), "manager") != 0)
-        set_text(host, "role", "storage");
-
-    if (n->node.role != ROLE_REPLICA)
-        return;
-
-    struct shard_summary sum = inventory_disk_summary(n);
-    struct health_disk marks = disk_marks(in, n);
-    health_count(host, "disks", 1);
-
-    /* A host is a witness only if all its disks are. */
-    if (!json_is_false(json_object_get(host, "witness")))
-        json_put_flag(host, "witness", health_is_witness_disk(in, n));
-    health_count(host, "capacity_bytes", sum.capacity_bytes);
-    health_count(host, "used_bytes", sum.used_bytes);
-
-    if (marks.rack)
-        set_text(host, "rack", marks.rack);
-    if (marks.maintenance)
-        json_object_set_new(host, "maintenance", json_true());
+    host->n_daemons++;
+    host->n_up += n->up;
+    if (host->role != HOST_MANAGER)
+        host->role = n->node.role == ROLE_MANAGER ? HOST_MANAGER : HOST_STORAGE;
+    if (n->node.role == ROLE_REPLICA)
+        add_disk(host, in, n);
 }
 
-/* Returns an object whose keys are the hosts' names. Only the book has the client hosts. */
-static json_t *hosts_by_name(const struct health_input *in)
+static void add_entry(struct host *host, const struct health_input *in, const struct node *entry)
 {
-    json_t *hosts = json_object();
-    struct node node;
-    for (uint32_t i = 0; book_get(in->inventory->book, i, &node); i++) {
-        if ((node.flags & NODE_REMOVED) || !node.host[0])
+    const struct inventory_node *n = inventory_find_node(in->inventory, &entry->identity);
+    if (principal_runs_manager(in->inventory->book, entry))
+        pki_digest_text((const void *)entry->principal.key, host->manager_key);
+
+    if (n) {
+        add_daemon(host, in, n);
+    } else if (entry->principal.role >= PRINCIPAL_STORAGE && host->n_daemons == 0) {
+        host->role = HOST_STORAGE;
+    } else if (entry->principal.role == PRINCIPAL_CLIENT) {
+        struct host_record record = health_host_record(in, entry->host);
+        host->has_client_key = true;
+        host->manages_volumes = host_record_lets_manage_volumes(&record, entry);
+    }
+}
+
+/* Returns all hosts, or only the one with this name unless that is NULL. The caller frees them. */
+static struct host *collect_hosts(const struct health_input *in, const char *only, size_t *ret_n)
+{
+    struct host *all = NULL;
+    struct node entry;
+    size_t n = 0;
+
+    for (uint32_t i = 0; book_get(in->inventory->book, i, &entry); i++) {
+        bool is_wanted = !only || strcmp(entry.host, only) == 0;
+        if ((entry.flags & NODE_REMOVED) || !entry.host[0] || !is_wanted)
             continue;
 
-        if (!json_object_get(hosts, node.host))
-            json_object_set_new(hosts, node.host,
-                                json_pack("{s:s, s:s, s:s, s:n, s:b, s:i, s:i, s:i}", "name",
-                                          node.host, "role", "client", "state", "joined", "rack",
-                                          "maintenance", false, "disks", 0, "capacity_bytes", 0,
-                                          "used_bytes", 0));
-
-        const struct inventory_node *n = inventory_find_node(in->inventory, &node.identity);
-        json_t *host = json_object_get(hosts, node.host);
-        struct host_record record = health_host_record(in, node.host);
-        char key[PKI_DIGEST_TEXT_BYTES];
-        if (principal_runs_manager(in->inventory->book, &node))
-            set_text(host, "manager_key", pki_digest_text((const void *)node.principal.key, key));
-
-        if (n)
-            add_daemon(host, in, n);
-        else if (node.principal.role >= PRINCIPAL_STORAGE && !json_object_get(host, "daemons"))
-            set_text(host, "role", "storage");
-        else if (node.principal.role == PRINCIPAL_CLIENT)
-            json_put_flag(host, "manages_volumes", host_record_lets_manage_volumes(&record, &node));
+        size_t k = 0;
+        while (k < n && strcmp(all[k].name, entry.host) != 0)
+            k++;
+        if (k == n) {
+            all = must_realloc(all, ++n * sizeof *all);
+            all[k] = (struct host){0};
+            TEXT_SET(all[k].name, entry.host);
+        }
+        add_entry(&all[k], in, &entry);
     }
-    return hosts;
+
+    *ret_n = n;
+    return all;
 }
 
-static json_t *describe_hosts(const struct health_input *in)
+static const char *state_of(const struct host *host)
 {
+    if (host->n_daemons == 0)
+        return "joined";
+    return host->n_up == host->n_daemons ? "up" : host->n_up > 0 ? "degraded" : "down";
+}
+
+/* Returns a Host (openapi.json). */
+static json_t *encode_host(const struct host *host, const json_t *versions)
+{
+    static const char *const roles[] = {"client", "storage", "manager"};
+    static const struct field fields[] = {
+        {FIELD("role", host, role), .names = roles},
+        {FIELD("maintenance", host, is_under_maintenance)},
+        {FIELD("disks", host, n_disks)},
+        {FIELD("capacity_bytes", host, capacity_bytes)},
+        {FIELD("used_bytes", host, used_bytes)},
+        {FIELD("nbd_address", host, nbd_address), .optional = true},
+        {0},
+    };
+
+    json_t *o = json_pack("{ss ss}", "name", host->name, "state", state_of(host));
+    json_object_update_new(o, fields_encode(fields, host));
+    json_object_set_new(o, "rack", host->rack ? json_lossy_string(host->rack) : json_null());
+    json_object_set_new(o, "version", json_text_or_null(json_text(versions, host->name)));
+
+    if (*host->address.host)
+        json_put_text(o, "address", host->address.host);
+    if (*host->manager_key)
+        json_put_text(o, "manager_key", host->manager_key);
+    if (host->n_daemons > 0) {
+        json_put_count(o, "daemons", host->n_daemons);
+        json_put_count(o, "daemons_up", host->n_up);
+    }
+    if (host->n_disks > 0) /* A host is a witness only if all its disks are. */
+        json_put_flag(o, "witness", host->n_witness_disks == host->n_disks);
+    if (host->has_client_key)
+        json_put_flag(o, "manages_volumes", host->manages_volumes);
+    return o;
+}
+
+static json_t *describe_hosts(const struct health_input *in, const char *only)
+{
+    size_t n;
+    struct host *all = collect_hosts(in, only, &n);
     json_auto_t *versions = health_host_versions(in);
-    json_t *hosts = hosts_by_name(in), *host;
-    const char *name;
-    json_object_foreach(hosts, name, host)
-        json_object_set_new(host, "version", json_text_or_null(json_text(versions, name)));
-    return hosts;
+    json_t *array = json_array();
+
+    for (size_t i = 0; i < n; i++)
+        json_array_append_new(array, encode_host(&all[i], versions));
+    free(all);
+    return array;
 }
 
 json_t *health_host(const struct health_input *in, const char *host)
 {
-    json_t *hosts = describe_hosts(in), *found = json_incref(json_object_get(hosts, host));
-    json_decref(hosts);
-    return found;
+    json_auto_t *found = describe_hosts(in, host);
+    return json_incref(json_array_get(found, 0));
 }
 
 json_t *health_hosts(const struct health_input *in)
 {
-    json_t *hosts = describe_hosts(in), *array = json_array(), *host;
-    const char *name;
-    json_object_foreach(hosts, name, host)
-        json_array_append(array, host);
-    json_decref(hosts);
-    return health_sort(array);
+    return health_sort(describe_hosts(in, NULL));
 }
 
 static int64_t seconds_left(const struct health_input *in, const struct node *key)

@@ -6,87 +6,82 @@
 /* For snapshots and drafts. The size of the status must not depend on the number of volumes. */
 #define NAMED_MAX 10u
 
-static void add_problem(json_t *leftover, struct problems *p)
+static void add_problem(const struct leftover *l, struct problems *p)
 {
-    const char *subject = json_text_or(leftover, "subject", ""),
-               *owner = json_text_or(leftover, "owner", "");
-    uint64_t deadline_ns = (uint64_t)json_number_or(leftover, "deadline_s", 0) * NS_PER_S;
+    const char *name = l->name;
+    struct unit_text deadline = units_duration(l->deadline_s * NS_PER_S);
+    struct advice subject = advice_format("%s%s%s", name, *l->snapshot ? "@" : "", l->snapshot);
+    struct advice advice, message;
 
-    switch (json_number_or(leftover, "kind", 0)) {
+    switch (l->kind) {
     case LEFTOVER_SNAPSHOT:
-        problems_add(
-            p, HEALTH_WARNING, "operation_unfinished", subject,
-            advice_format("Check that its command has ended, because a paused command does not "
-                          "report. Then run `qbd snapshot delete %s --deferred`. An export also "
-                          "leaves a directory FILE.partial-* on its host.",
-                          subject)
-                .s,
+        advice = advice_format("Check that its command has ended, because a paused command does "
+                               "not report. Then " DO_DELETE_SNAPSHOT
+                               ". An export also leaves a directory FILE.partial-* on its host.",
+                               name, l->snapshot, l->volume);
+        message = advice_format(
             "this temporary snapshot takes space, and its export, backup or clone (by %s) has not "
             "reported for over %s",
-            owner, units_duration(deadline_ns).s);
+            l->owner, deadline.s);
         break;
     case LEFTOVER_DRAFT:
-        problems_add(p, HEALTH_WARNING, "operation_unfinished", subject,
-                     advice_format("Repeat the restore or the import, or give it up with `qbd "
-                                   "volume delete %s`.",
-                                   subject)
-                         .s,
-                     "this incomplete volume takes space, and no restore or import has had it open "
-                     "for over %s",
-                     units_duration(deadline_ns).s);
+        advice = advice_format("Repeat the restore or the import, or " DO_DELETE_VOLUME
+                               " to give it up.",
+                               name, l->volume);
+        message = advice_format(
+            "this incomplete volume takes space, and no restore or import has had it open "
+            "for over %s",
+            deadline.s);
         break;
     case LEFTOVER_JOIN:
-        problems_add(
-            p, HEALTH_WARNING, "operation_unfinished", subject,
-            advice_format("Unless `qbd cluster join` or `qbd host promote` still runs there, "
-                          "repeat it. To give the host up, run `qbd host remove %s`, and then `qbd "
-                          "host promote` on another host if a manager is missing.",
-                          subject)
-                .s,
-            "this host was admitted by %s, but %s", owner,
-            json_is_true(json_object_get(leftover, "manages"))
+        advice = advice_format(
+            "Unless `qbd cluster join` or `qbd host promote` still runs there, repeat it. To give "
+            "the host up, " DO_REMOVE_HOST
+            ", and then run `qbd host promote` on another host if a manager is missing.",
+            name);
+        message = advice_format(
+            "this host was admitted by %s, but %s", l->owner,
+            l->manages
                 ? "its manager has never started; it holds the place of a manager and the key of "
                   "the CA"
                 : "its daemons have never started");
         break;
     case LEFTOVER_MAINTENANCE:
-        problems_add(p, HEALTH_WARNING, "operation_unfinished", subject,
-                     advice_format("Run `qbd host maintenance %s off`. If the work continues, run "
-                                   "`qbd host maintenance %s on` again.",
-                                   subject, subject)
-                         .s,
-                     "its maintenance (by %s) has lasted for over %s; its replicas are not healed, "
-                     "and other hosts cannot stop",
-                     owner, units_duration(deadline_ns).s);
+        advice = advice_format(DO_END_MAINTENANCE ". If the work continues, " DO_BEGIN_MAINTENANCE
+                                                  " again.",
+                               name, name);
+        message = advice_format(
+            "its maintenance (by %s) has lasted for over %s; its replicas are not healed, "
+            "and other hosts cannot stop",
+            l->owner, deadline.s);
         break;
     default:
-        problems_add(p, HEALTH_WARNING, "operation_unfinished", subject,
-                     advice_format("Unless `qbd host restart` still runs there, repeat it, or run "
-                                   "`qbd host maintenance %s off`.",
-                                   subject)
-                         .s,
-                     "its restart (by %s) has lasted for over %s; its replicas are not healed, and "
-                     "other hosts cannot stop",
-                     owner, units_duration(deadline_ns).s);
+        advice = advice_format(
+            "Unless `qbd host restart` still runs there, repeat it, or " DO_END_MAINTENANCE ".",
+            name);
+        message = advice_format(
+            "its restart (by %s) has lasted for over %s; its replicas are not healed, and "
+            "other hosts cannot stop",
+            l->owner, deadline.s);
     }
+
+    problems_add(p, HEALTH_WARNING, "operation_unfinished", subject.s, advice.s, "%s", message.s);
 }
 
 void health_check_leftovers(const struct health_input *in, struct problems *p)
 {
     unsigned n_snapshots = 0, n_drafts = 0;
-    const char *key;
-    json_t *leftover;
-
     problems_select(p, 0, NULL);
-    json_object_foreach(in->leftovers, key, leftover) {
-        int64_t kind = json_number_or(leftover, "kind", 0);
-        if (json_number_or(leftover, "age_s", 0) < json_number_or(leftover, "deadline_s", 0))
+
+    for (size_t i = 0; i < in->leftovers.n; i++) {
+        const struct leftover *l = &in->leftovers.at[i];
+        if (l->age_s < l->deadline_s)
             continue;
-        if (kind == LEFTOVER_SNAPSHOT && n_snapshots++ >= NAMED_MAX)
+        if (l->kind == LEFTOVER_SNAPSHOT && n_snapshots++ >= NAMED_MAX)
             continue;
-        if (kind == LEFTOVER_DRAFT && n_drafts++ >= NAMED_MAX)
+        if (l->kind == LEFTOVER_DRAFT && n_drafts++ >= NAMED_MAX)
             continue;
 
-        add_problem(leftover, p);
+        add_problem(l, p);
     }
 }

@@ -4,8 +4,6 @@
  * Invariant: a front end that has not reported its remote clients is never said to have none. */
 #include "manager/health/health_internal.h"
 
-#define REMOTE_CLIENT_ADVICE "`qbd cluster token --role client`, and use `qbd attach`"
-
 /* Returns words such as "app at 192.0.2.7". */
 static struct advice name_client(const struct remote_client *c)
 {
@@ -51,10 +49,9 @@ static void name_remote_clients(const struct daemon_status *s, struct health_cli
     count_unlisted(all, "remote", s->n_remote_clients, n_listed);
     if (s->n_remote_clients > 0)
         json_array_append_new(
-            all->warnings,
-            json_string("a remote client cannot move to another server, so unmount and disconnect "
-                        "it first; to avoid that in future, join its machine "
-                        "with " REMOTE_CLIENT_ADVICE));
+            all->warnings, json_string("a remote client cannot move to another server, so unmount "
+                                       "and disconnect it first; to avoid that in future, join its "
+                                       "machine as a client host, and use `qbd attach`"));
 }
 
 void health_name_local_client(const struct local_client *c, struct health_clients *all)
@@ -151,7 +148,7 @@ struct advice health_client_proviso(const struct health_input *in, const char *h
     return advice_format("%s", gap ? " only if it has no remote clients, which is not known" : "");
 }
 
-json_t *health_describe_remote_writers(const struct health_input *in)
+struct advice health_describe_remote_writers(const struct health_input *in)
 {
     const struct inventory_nodes *all = &in->inventory->frontends;
     json_auto_t *named = json_object();
@@ -178,8 +175,8 @@ json_t *health_describe_remote_writers(const struct health_input *in)
     }
 
     if (!*list.s)
-        return NULL;
-    return json_sprintf("volumes with a writer that fails when one server stops: %s%s; join the "
-                        "writer's machine with " REMOTE_CLIENT_ADVICE,
-                        list.s, has_more ? " and more" : "");
+        return list;
+    return advice_format("volumes with a writer that fails when one server stops: %s%s; join the "
+                         "writer's machine as a client host, and use `qbd attach`",
+                         list.s, has_more ? " and more" : "");
 }

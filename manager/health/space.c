@@ -384,40 +384,19 @@ unsigned health_layout_index(const struct label *label)
     return label_is_coded(label) ? LAYOUT_CODED : (unsigned)min_u64(label->n_replicas, MEMBERS_MAX);
 }
 
-static json_t *describe_layout(json_t *rooms, uint64_t witness_room, unsigned layout)
+/* The space that is left on the disks of one class, or on all disks. */
+struct space_left {
+    json_t *rooms; /* A failure domain -> its free bytes. The caller releases it. */
+    uint64_t witness_room, used_bytes;
+    uint64_t n_replicas; /* The number that the status assumes. */
+};
+
+/* The class "" stands for all disks. */
+static struct space_left measure_space(const struct health_input *in, const char *disk_class)
 {
-    bool is_coded = layout == LAYOUT_CODED;
-    uint64_t bytes = room_for_replicas(rooms, witness_room, is_coded ? ERASURE_MEMBERS : layout);
-    /* Without the third host, the other two also keep temporary fragments. */
-    if (is_coded && json_object_size(rooms) >= ERASURE_MEMBERS)
-        bytes *= STRIPE_BLOCKS;
-
-    json_t *o = is_coded ? json_pack("{ss}", "erasure", ERASURE_NAME)
-                         : json_pack("{si}", "replicas", layout);
-    health_count(o, "available_bytes", bytes);
-    return o;
-}
-
-static void add_layouts(json_t *array, json_t *rooms, uint64_t witness_room,
-                        struct layout_counts counts)
-{
-    for (unsigned layout = 0; layout <= MEMBERS_MAX; layout++) {
-        if (counts.n_volumes[layout] == 0)
-            continue;
-
-        json_t *o = describe_layout(rooms, witness_room, layout);
-        health_count(o, "volumes", counts.n_volumes[layout]);
-        json_array_append_new(array, o);
-    }
-}
-
-/* Sets the space that is left for data on the disks of this class, or on all disks for "". */
-static void set_available(const struct health_input *in, const char *disk_class,
-                          struct layout_counts layouts, json_t *o)
-{
-    json_t *hosts = json_object(), *racks = json_object();
-    json_t *by_host = json_object(), *by_rack = json_object();
-    uint64_t witness_room = 0;
+    json_auto_t *hosts = json_object(), *racks = json_object();
+    json_auto_t *by_host = json_object(), *by_rack = json_object();
+    struct space_left left = {0};
 
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
         const struct inventory_node *disk = in->inventory->disks.at[i];
@@ -425,14 +404,13 @@ static void set_available(const struct health_input *in, const char *disk_class,
         struct shard_summary s = inventory_disk_summary(disk);
         uint64_t room =
             s.flags & SHARD_FULL ? 0 : s.capacity_bytes - min_u64(s.capacity_bytes, s.used_bytes);
-        witness_room += disk->up && health_is_witness_disk(in, disk) ? room : 0;
+        left.witness_room += disk->up && health_is_witness_disk(in, disk) ? room : 0;
 
         if (!is_of_class(in, disk, disk_class))
             continue;
 
         health_count(hosts, disk->node.host, 1);
-        if (*disk_class)
-            health_count(o, "used_bytes", disk->up ? s.used_bytes : 0);
+        left.used_bytes += disk->up ? s.used_bytes : 0;
         if (marks.rack)
             health_count(racks, marks.rack, 1);
 
@@ -443,32 +421,57 @@ static void set_available(const struct health_input *in, const char *disk_class,
     }
 
     /* With three or more racks, the failure domains are the racks. */
-    json_t *rooms = json_object_size(racks) >= 3 ? by_rack : by_host;
-    uint64_t n_replicas = usual_replicas(in, hosts);
-    health_count(o, "replicas", n_replicas);
-    health_count(o, "available_bytes", room_for_replicas(rooms, witness_room, n_replicas));
-    add_layouts(json_object_get(o, "layouts"), rooms, witness_room, layouts);
+    left.rooms = json_incref(json_object_size(racks) >= 3 ? by_rack : by_host);
+    left.n_replicas = usual_replicas(in, hosts);
+    return left;
+}
 
-    json_decref(hosts);
-    json_decref(racks);
-    json_decref(by_host);
-    json_decref(by_rack);
+static uint64_t room_for_layout(const struct space_left *left, uint64_t layout)
+{
+    bool is_coded = layout == LAYOUT_CODED;
+    uint64_t bytes =
+        room_for_replicas(left->rooms, left->witness_room, is_coded ? ERASURE_MEMBERS : layout);
+
+    /* Without the third host, the other two also keep temporary fragments. */
+    if (is_coded && json_object_size(left->rooms) >= ERASURE_MEMBERS)
+        bytes *= STRIPE_BLOCKS;
+    return bytes;
 }
 
 uint64_t health_volume_free_bytes(const struct health_input *in, const struct label *label)
 {
-    json_auto_t *space = json_pack("{s[]}", "layouts");
-    struct layout_counts only = {0};
-    only.n_volumes[health_layout_index(label)] = 1;
-
-    set_available(in, label->disk_class, only, space);
-    return json_count(json_array_get(json_object_get(space, "layouts"), 0), "available_bytes");
+    struct space_left left = measure_space(in, label->disk_class);
+    uint64_t bytes = room_for_layout(&left, health_layout_index(label));
+    json_decref(left.rooms);
+    return bytes;
 }
 
-void health_add_available(const struct health_input *in, struct layout_counts layouts,
-                          json_t *capacity)
+static json_t *describe_layouts(const struct space_left *left, struct layout_counts counts)
 {
-    json_t *counts = json_object(), *classes = json_array(), *n_disks;
+    json_t *array = json_array();
+    for (unsigned layout = 0; layout <= MEMBERS_MAX; layout++) {
+        if (counts.n_volumes[layout] == 0)
+            continue;
+
+        json_t *o = layout == LAYOUT_CODED ? json_pack("{ss}", "erasure", ERASURE_NAME)
+                                           : json_pack("{si}", "replicas", layout);
+        json_put_count(o, "available_bytes", room_for_layout(left, layout));
+        json_put_count(o, "volumes", counts.n_volumes[layout]);
+        json_array_append_new(array, o);
+    }
+    return array;
+}
+
+static void put_available(json_t *o, const struct space_left *left)
+{
+    json_put_count(o, "replicas", left->n_replicas);
+    json_put_count(o, "available_bytes", room_for_layout(left, left->n_replicas));
+}
+
+static json_t *describe_classes(const struct health_input *in)
+{
+    json_auto_t *counts = json_object();
+    json_t *classes = json_array(), *n_disks;
     const char *name;
 
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
@@ -478,15 +481,25 @@ void health_add_available(const struct health_input *in, struct layout_counts la
     }
 
     json_object_foreach(counts, name, n_disks) {
+        struct space_left left = measure_space(in, name);
         json_t *one = json_pack("{ss sO}", "name", name, "disks", n_disks);
-        set_available(in, name, (struct layout_counts){0}, one);
+        json_put_count(one, "used_bytes", left.used_bytes);
+        put_available(one, &left);
         json_array_append_new(classes, one);
+        json_decref(left.rooms);
     }
-    json_decref(counts);
+    return health_sort(classes);
+}
 
-    json_object_set_new(capacity, "layouts", json_array());
-    set_available(in, "", layouts, capacity);
-    json_object_set_new(capacity, "classes", health_sort(classes));
+void health_add_available(const struct health_input *in, struct layout_counts layouts,
+                          json_t *capacity)
+{
+    struct space_left left = measure_space(in, "");
+    json_object_set_new(capacity, "layouts", describe_layouts(&left, layouts));
+    put_available(capacity, &left);
+    json_decref(left.rooms);
+
+    json_object_set_new(capacity, "classes", describe_classes(in));
     if (in->default_class[0])
         json_put_text(capacity, "default_class", in->default_class);
 }
@@ -496,10 +509,10 @@ void health_add_available(const struct health_input *in, struct layout_counts la
 /* A volume gets three replicas by default, or two and a witness (plan_default_copies()). */
 #define HOSTS_FOR_DEFAULT_VOLUME 3u
 
-json_t *health_describe_missing_hosts(const struct health_input *in)
+struct advice health_describe_missing_hosts(const struct health_input *in)
 {
     if (!in->disks) /* Only the leader knows which disks are witnesses or are drained. */
-        return NULL;
+        return (struct advice){""};
 
     json_auto_t *all = json_object(), *with_data = json_object();
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
@@ -515,12 +528,11 @@ json_t *health_describe_missing_hosts(const struct health_input *in)
     bool has_witness = json_object_size(all) > json_object_size(with_data);
     size_t n_hosts = json_object_size(with_data) + has_witness;
     if (n_hosts >= HOSTS_FOR_DEFAULT_VOLUME)
-        return NULL;
+        return (struct advice){""};
 
     size_t n_missing = HOSTS_FOR_DEFAULT_VOLUME - n_hosts;
-    return json_sprintf("%zu more %s for volumes that survive the failure of a host; see `qbd "
-                        "cluster token` and `qbd cluster join`%s; until then, `qbd volume create` "
-                        "needs `--replicas 1`",
-                        n_missing, n_missing == 1 ? "host is needed" : "hosts are needed",
-                        has_witness ? "" : ", where one host may be a small `--witness`");
+    return advice_format("%zu more %s for volumes that survive the failure of a host; see `qbd "
+                         "cluster token` and `qbd cluster join`%s; until then, " DO_ONE_REPLICA,
+                         n_missing, n_missing == 1 ? "host is needed" : "hosts are needed",
+                         has_witness ? "" : ", or " DO_ADD_WITNESS);
 }

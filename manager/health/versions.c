@@ -73,7 +73,7 @@ static json_t *list_versions(json_t *by_host)
 
 #define FINISH_IN_PODS "finish `helm upgrade`, which stops at a pod that is not ready"
 
-static json_t *describe_old_hosts(json_t *by_host, json_t *versions, bool in_pods)
+static struct advice describe_old_hosts(json_t *by_host, json_t *versions, bool in_pods)
 {
     const json_t *oldest = json_array_get(versions, 0);
     const json_t *newest = json_array_get(versions, json_array_size(versions) - 1);
@@ -87,17 +87,17 @@ static json_t *describe_old_hosts(json_t *by_host, json_t *versions, bool in_pod
             example = host;
     }
 
-    return json_sprintf("the upgrade to version %s is not finished: %s runs %s%s; %s",
-                        json_string_value(newest), example, json_string_value(oldest),
-                        n_old > 1 ? ", and `qbd host list` shows further old hosts" : "",
-                        in_pods ? FINISH_IN_PODS
-                                : "install the new version there, and run `qbd host restart`");
+    return advice_format("the upgrade to version %s is not finished: %s runs %s%s; %s",
+                         json_string_value(newest), example, json_string_value(oldest),
+                         n_old > 1 ? ", and `qbd host list` shows further old hosts" : "",
+                         in_pods ? FINISH_IN_PODS
+                                 : "install the new version there, and run `qbd host restart`");
 }
 
-/* Returns a message if some daemon supports a higher format level than the cluster uses, or NULL.
+/* Returns a message if some daemon supports a higher format level than the cluster uses, or "".
  * Like `qbd cluster upgrade`, it counts every registered daemon, even a daemon that is away (M19).
  */
-static json_t *describe_level(const struct inventory *inv, unsigned level, bool in_pods)
+static struct advice describe_level(const struct inventory *inv, unsigned level, bool in_pods)
 {
     const struct inventory_nodes *roles[] = {&inv->frontends, &inv->managers, &inv->disks};
     const struct node *oldest = NULL;
@@ -114,30 +114,32 @@ static json_t *describe_level(const struct inventory *inv, unsigned level, bool 
     }
 
     if (!oldest || highest <= level)
-        return NULL;
+        return (struct advice){""};
     if (oldest->level_max < highest && in_pods)
-        return json_sprintf(
+        return advice_format(
             "the upgrade is not finished: %s does not support format level %u; " FINISH_IN_PODS,
             oldest->name, highest);
     if (oldest->level_max < highest)
-        return json_sprintf("the upgrade is not finished: %s does not support format level %u; "
-                            "install the new version on %s and run `qbd host restart` there, or "
-                            "remove that daemon",
-                            oldest->name, highest, oldest->host);
-    return json_sprintf(
-        "all daemons support format level %u, but the cluster uses level %u; when "
-        "you no longer need to return to the old version, run `qbd cluster upgrade`",
-        highest, level);
+        return advice_format("the upgrade is not finished: %s does not support format level %u; "
+                             "install the new version on %s and run `qbd host restart` there, or "
+                             "remove that daemon",
+                             oldest->name, highest, oldest->host);
+    return advice_format("all daemons support format level %u, but the cluster uses level %u; when "
+                         "you no longer need to return to the old version, " DO_UPGRADE,
+                         highest, level);
 }
 
-json_t *health_add_versions(const struct health_input *in, json_t *status)
+void health_add_versions(const struct health_input *in, json_t *status)
 {
     json_auto_t *by_host = health_host_versions(in);
-    json_t *versions = list_versions(by_host);
-    unsigned level = book_settings(in->inventory->book).level;
-    json_object_set_new(status, "versions", versions);
-    json_put_count(status, "format_level", level);
+    json_object_set_new(status, "versions", list_versions(by_host));
+    json_put_count(status, "format_level", book_settings(in->inventory->book).level);
+}
 
-    return json_array_size(versions) > 1 ? describe_old_hosts(by_host, versions, in->in_pods)
-                                         : describe_level(in->inventory, level, in->in_pods);
+struct advice health_describe_upgrade(const struct health_input *in)
+{
+    json_auto_t *by_host = health_host_versions(in), *versions = list_versions(by_host);
+    if (json_array_size(versions) > 1)
+        return describe_old_hosts(by_host, versions, in->in_pods);
+    return describe_level(in->inventory, book_settings(in->inventory->book).level, in->in_pods);
 }

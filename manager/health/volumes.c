@@ -272,8 +272,7 @@ static void check_rewrite(const struct health_input *in, const struct verdict *v
                           struct problems *p)
 {
     const struct label *l = &v->group->membership.label;
-    const char *why =
-        l->rewrite && in->rewrite_obstacle ? in->rewrite_obstacle(in->user, v->group->id) : NULL;
+    const char *why = l->rewrite ? health_facts(in, v->group->id).rewrite_obstacle : NULL;
     const char *verb = l->rewrite == LABEL_REWRITE_ROLLBACK ? "rollback" : "flatten";
 
     if (why)

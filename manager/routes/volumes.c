@@ -100,9 +100,9 @@ void volumes_set_properties(const struct api_request *rq, struct label *label)
              class_of_volume(json_text_or(rq->body, "class", label->disk_class)));
 }
 
-#define CODE_RULE                                                          \
-    "a volume cannot change between replicas and erasure coding; " REMEDY( \
-        "clone_layout") ", and flatten the clone"
+#define CODE_RULE                                                                  \
+    "a volume cannot change between replicas and erasure coding; " DO_CLONE_LAYOUT \
+    ", and flatten the clone"
 
 /* Schedules, mirrors and claims refer to a volume's id, and Proxmox VE to its name. The user who
  * renames or deletes the volume is told what that means for them. */

@@ -19,64 +19,58 @@ static bool is_hidden(void *user, const struct inventory_group *reports)
     return v && !managed_is_wanted(v);
 }
 
-static bool snapshots_of(void *user, uint64_t group, const struct group_table **ret)
+static struct health_facts facts_of(void *user, uint64_t volume)
 {
     const struct manager *m = user;
-    const struct managed_volume *v = managed_peek(m, group);
-    *ret = v ? v->snapshots : NULL;
-    return v && managed_knows_snapshots(v);
-}
-
-static double trash_share(void *user, uint64_t group)
-{
-    return trash_share_of_snapshots(managed_peek(user, group));
-}
-
-/* A restart of a daemon blocks a rewrite for a few seconds. */
-static const char *rewrite_obstacle(void *user, uint64_t group)
-{
-    const struct manager *m = user;
-    const struct managed_volume *v = managed_peek(m, group);
-    if (!v || !managed_label(v)->rewrite || manager_now(m) - v->progress.moved_ns < 10 * NS_PER_S)
-        return NULL;
-    return rule_rewrite_obstacle(v);
-}
-
-static const char *locality_state(void *user, uint64_t group)
-{
-    const struct managed_volume *v = managed_peek(user, group);
-    return v ? user_locality_state(v) : NULL;
-}
-
-static void add_class(void *user, uint64_t group, json_t *volume)
-{
-    const struct managed_volume *v = managed_peek(user, group);
+    const struct managed_volume *v = managed_peek(m, volume);
     if (!v)
-        return;
+        return (struct health_facts){0};
 
-    json_put_text(volume, "effective_class", classes_of_volume(v));
-    json_put_flag(volume, "heal_on_any_class", v->record.heals_on_any_class);
+    /* A restart of a daemon blocks a rewrite for a few seconds. */
+    bool stalls =
+        managed_label(v)->rewrite && manager_now(m) - v->progress.moved_ns >= 10 * NS_PER_S;
+    return (struct health_facts){.snapshots = v->snapshots,
+                                 .has_current_snapshots = managed_knows_snapshots(v),
+                                 .rewrite_obstacle = stalls ? rule_rewrite_obstacle(v) : NULL,
+                                 .locality_state = user_locality_state(v)};
 }
 
-static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
+static double trash_share(void *user, uint64_t volume)
 {
-    const struct manager *m = user;
-    const struct managed_volume *v = managed_peek(m, g->id);
-    const struct trash_entry *e = &g->membership.label.trash;
+    return trash_share_of_snapshots(managed_peek(user, volume));
+}
+
+static json_t *describe_trash_entry(const struct manager *m, const struct managed_volume *v,
+                                    const struct trash_entry *e)
+{
     uint64_t left_s = v ? trash_left_ns(v) / NS_PER_S : e->keep_s;
     return json_pack("{ss so so}", "name", e->name, "deleted_at", record_show_time(e->deleted_s),
                      "expires_at", record_show_time(record_now_s(m->reactor) + left_s));
 }
 
-static json_t *describe_last_backup(void *user, uint64_t group)
+static json_t *describe_last_backup(const struct managed_volume *v)
 {
-    const struct managed_volume *v = managed_peek(user, group);
     if (!v || !v->record.last_backup.exists)
         return json_null();
 
     const struct last_backup *backup = &v->record.last_backup;
     return json_pack("{ss ss ss so}", "snapshot", backup->snapshot, "target", backup->target,
                      "host", backup->host, "created_at", record_show_time(backup->created_s));
+}
+
+static void describe(void *user, const struct inventory_group *g, json_t *volume)
+{
+    const struct manager *m = user;
+    const struct managed_volume *v = managed_peek(m, g->id);
+    const struct label *label = &g->membership.label;
+
+    json_object_set_new(volume, "last_backup", describe_last_backup(v));
+    if (label_is_in_trash(label))
+        json_object_set_new(volume, "trash", describe_trash_entry(m, v, &label->trash));
+    if (v) {
+        json_put_text(volume, "effective_class", classes_of_volume(v));
+        json_put_flag(volume, "heal_on_any_class", v->record.heals_on_any_class);
+    }
 }
 
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
@@ -181,13 +175,9 @@ void overview_take(struct manager *m, struct overview *overview)
     overview->in.late_hosts = late_hosts(m, true);
 
     overview->in.is_hidden = is_hidden;
-    overview->in.snapshots_of = snapshots_of;
+    overview->in.facts_of = facts_of;
     overview->in.trash_share = trash_share;
-    overview->in.rewrite_obstacle = rewrite_obstacle;
-    overview->in.trash_entry = describe_trash_entry;
-    overview->in.locality_state = locality_state;
-    overview->in.add_class = add_class;
-    overview->in.last_backup = describe_last_backup;
+    overview->in.describe = describe;
     overview->in.user = m;
     overview->in.leading_since_ns = m->term.started_ns;
 

@@ -10,6 +10,8 @@
 #include "base/api/snapshot_kind.h"
 #include "base/proto/permit.h"
 #include "base/rpc/principal.h"
+#include "base/util/must.h"
+#include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "manager/history/conditions.h"
 #include "manager/watch/watch.h"
@@ -29,7 +31,7 @@
 
 struct scan {
     struct manager *manager;
-    json_t *found;
+    struct leftovers found;
     unsigned n_fetches;
 };
 
@@ -48,30 +50,43 @@ static bool was_overdue_in_last_term(struct manager *m, enum leftover_kind kind,
            conditions_have(m->term.catalog, "operation_unfinished", subject);
 }
 
-/* Returns the entry. Its age counts from the tick in which this leader has first seen it. */
-static json_t *note(struct scan *s, const char *key, enum leftover_kind kind, const char *subject,
-                    unsigned deadline_s)
+static struct leftover *find(const struct leftovers *all, const char *key)
+{
+    const json_t *place = json_object_get(all->index, key);
+    return place ? &all->at[json_integer_value(place)] : NULL;
+}
+
+/* Returns the entry, which is valid until the next call. Its age counts from the tick in which this
+ * leader has first seen it. `subject` is that of its problem. */
+static struct leftover *note(struct scan *s, const char *key, enum leftover_kind kind,
+                             const char *subject, unsigned deadline_s)
 {
     uint64_t now_ns = manager_now(s->manager);
-    json_t *entry = json_incref(json_object_get(s->manager->leftovers, key));
-    if (!entry)
-        entry = json_pack("{si si sI sb}", "kind", kind, "deadline_s", deadline_s, "since_ns",
-                          (json_int_t)now_ns, "inherited",
-                          was_overdue_in_last_term(s->manager, kind, subject));
+    struct leftovers *found = &s->found;
+    json_put_count(found->index, key, found->n);
+    found->at = must_realloc(found->at, (found->n + 1) * sizeof *found->at);
+
+    const struct leftover *known = find(&s->manager->leftovers, key);
+    struct leftover *entry = &found->at[found->n++];
+    if (known)
+        *entry = *known;
+    else
+        *entry =
+            (struct leftover){.kind = kind,
+                              .deadline_s = deadline_s,
+                              .since_ns = now_ns,
+                              .is_inherited = was_overdue_in_last_term(s->manager, kind, subject)};
 
     /* A leftover that was overdue under the last leader stays overdue. */
-    uint64_t earlier_s = json_flag(entry, "inherited") ? deadline_s : 0;
-    json_put_text(entry, "subject", subject);
-    json_put_count(entry, "age_s", earlier_s + (now_ns - json_count(entry, "since_ns")) / NS_PER_S);
-    json_object_set_new(s->found, key, entry);
+    entry->age_s = (entry->is_inherited ? deadline_s : 0) + (now_ns - entry->since_ns) / NS_PER_S;
     return entry;
 }
 
 /* Viewers read the status and its events, and must not learn the names of users. */
-static void put_owner(json_t *entry, const char *party)
+static void put_owner(struct leftover *entry, const char *party)
 {
     bool is_host = strncmp(party, "host ", strlen("host ")) == 0;
-    json_put_text(entry, "owner", is_host ? party : "an operator");
+    TEXT_SET(entry->owner, is_host ? party : "an operator");
 }
 
 static bool has_daemon(const struct inventory_nodes *all, const char *host)
@@ -85,13 +100,15 @@ static bool has_daemon(const struct inventory_nodes *all, const char *host)
 /* ---- temporary snapshots ---- */
 
 /* The name of an export's snapshot and the id of a backup's snapshot have a hash of their host. */
-static json_t *find_owner(const struct book *book, const struct snapshot_row *row, bool is_export)
+static struct why find_owner(const struct book *book, const struct snapshot_row *row,
+                             bool is_export)
 {
     uint32_t hash =
         is_export ? htobe32((uint32_t)strtoul(row->name + strlen(SNAPSHOT_EXPORT_PREFIX), NULL, 16))
                   : 0;
 
     struct node n;
+    struct why owner = {"an unknown host"};
     struct uuid id;
     if (!snapshot_id_parse(strrchr(row->name, '-') + 1, &id))
         id = row->ref.id;
@@ -99,9 +116,12 @@ static json_t *find_owner(const struct book *book, const struct snapshot_row *ro
         memcpy(&hash, id.b + HOST_HASH_OFFSET, sizeof hash);
 
     for (uint32_t i = 0; book_get(book, i, &n); i++)
-        if (n.host[0] && memcmp(pki_digest(n.host, strlen(n.host)).bytes, &hash, sizeof hash) == 0)
-            return json_sprintf(HOST_PREFIX "%s", n.host);
-    return json_string("an unknown host");
+        if (n.host[0] &&
+            memcmp(pki_digest(n.host, strlen(n.host)).bytes, &hash, sizeof hash) == 0) {
+            why_set(&owner, HOST_PREFIX "%s", n.host);
+            break;
+        }
+    return owner;
 }
 
 static void note_snapshot(struct scan *s, const struct managed_volume *v,
@@ -114,18 +134,22 @@ static void note_snapshot(struct scan *s, const struct managed_volume *v,
 
     struct why title;
     why_set(&title, "%s@%s", managed_name(v), row->name);
-    json_t *entry = note(s, key_of(group_key(v->id).text, snapshot_id_text(&row->ref.id).s).text,
-                         LEFTOVER_SNAPSHOT, title.text, UNREPORTED_DEADLINE_S);
+    struct why key = key_of(group_key(v->id).text, snapshot_id_text(&row->ref.id).s);
+    struct leftover *entry =
+        note(s, key.text, LEFTOVER_SNAPSHOT, title.text, UNREPORTED_DEADLINE_S);
+    TEXT_SET(entry->name, managed_name(v));
+    TEXT_SET(entry->snapshot, row->name);
+    entry->volume = v->id;
 
-    if (!json_object_get(entry, "owner"))
-        json_object_set_new(entry, "owner",
-                            kind == KIND_CSI_CLONE ? json_string("the CSI driver")
-                                                   : find_owner(book, row, kind == KIND_EXPORT));
+    if (!*entry->owner)
+        TEXT_SET(entry->owner, kind == KIND_CSI_CLONE
+                                   ? "the CSI driver"
+                                   : find_owner(book, row, kind == KIND_EXPORT).text);
 
     /* A host sends reports, so it gets the short deadline. */
-    bool is_of_host = strncmp(json_text(entry, "owner"), HOST_PREFIX, strlen(HOST_PREFIX)) == 0;
-    if (json_flag(entry, "inherited") || is_of_host)
-        json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
+    bool is_of_host = strncmp(entry->owner, HOST_PREFIX, strlen(HOST_PREFIX)) == 0;
+    if (entry->is_inherited || is_of_host)
+        entry->deadline_s = SNAPSHOT_DEADLINE_S;
 }
 
 /* While a newer table is fetched, the last one keeps the ages of its snapshots. */
@@ -145,13 +169,14 @@ static void scan_volume(struct scan *s, struct managed_volume *v)
 
 void leftovers_renew(const struct managed_volume *v, const char *snapshot_id)
 {
-    json_t *entry =
-        json_object_get(v->manager->leftovers, key_of(group_key(v->id).text, snapshot_id).text);
+    struct leftover *entry =
+        find(&v->manager->leftovers, key_of(group_key(v->id).text, snapshot_id).text);
     if (!entry)
         return;
-    json_object_del(entry, "inherited");
-    json_put_count(entry, "since_ns", manager_now(v->manager));
-    json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
+
+    entry->is_inherited = false;
+    entry->since_ns = manager_now(v->manager);
+    entry->deadline_s = SNAPSHOT_DEADLINE_S;
 }
 
 /* ---- drafts ---- */
@@ -159,9 +184,15 @@ void leftovers_renew(const struct managed_volume *v, const char *snapshot_id)
 /* A running restore or import keeps its draft open, however slow it is. */
 static void scan_draft(struct scan *s, const struct managed_volume *v)
 {
-    if (managed_is_wanted(v) && !managed_is_hidden(v) && label_is(managed_label(v), IS_RESTORING) &&
-        v->first.unleased_ns)
+    bool is_draft =
+        managed_is_wanted(v) && !managed_is_hidden(v) && label_is(managed_label(v), IS_RESTORING);
+    if (!is_draft || !v->first.unleased_ns)
+        return;
+
+    struct leftover *entry =
         note(s, group_key(v->id).text, LEFTOVER_DRAFT, managed_name(v), DRAFT_DEADLINE_S);
+    TEXT_SET(entry->name, managed_name(v));
+    entry->volume = v->id;
 }
 
 /* ---- joins ---- */
@@ -181,10 +212,11 @@ static void scan_join(struct scan *s, const struct node *host)
         return;
 
     const char *owner = node_record(m, &host->identity).created_by.name;
-    json_t *entry =
+    struct leftover *entry =
         note(s, uuid_format(&host->identity, id), LEFTOVER_JOIN, host->host, JOIN_DEADLINE_S);
     put_owner(entry, owner);
-    json_put_flag(entry, "manages", manages);
+    TEXT_SET(entry->name, host->host);
+    entry->manages = manages;
 }
 
 /* ---- maintenance and restarts ---- */
@@ -199,15 +231,16 @@ static void scan_mark(struct scan *s, const struct host_record *host, const stru
 
     uint64_t now_s = record_now_s(s->manager->reactor);
     struct why key = key_of(kind == LEFTOVER_RESTART ? "restarting" : "maintenance", host->name);
-    json_t *entry = note(s, key.text, kind, host->name, deadline_s);
+    struct leftover *entry = note(s, key.text, kind, host->name, deadline_s);
+    TEXT_SET(entry->name, host->name);
     put_owner(entry, mark->by);
     if (mark->since_s && mark->since_s <= now_s)
-        json_put_count(entry, "age_s", now_s - mark->since_s);
+        entry->age_s = now_s - mark->since_s;
 }
 
 void leftovers_tick(struct manager *m)
 {
-    struct scan s = {.manager = m, .found = json_object()};
+    struct scan s = {.manager = m, .found.index = json_object()};
     struct managed_volume *v;
     struct node n;
     struct host_record host;
@@ -225,6 +258,13 @@ void leftovers_tick(struct manager *m)
         scan_draft(&s, v);
     }
 
-    json_decref(m->leftovers);
+    leftovers_clear(m);
     m->leftovers = s.found;
+}
+
+void leftovers_clear(struct manager *m)
+{
+    free(m->leftovers.at);
+    json_decref(m->leftovers.index);
+    m->leftovers = (struct leftovers){0};
 }

@@ -34,6 +34,7 @@ json_t *overview_page(const struct manager *m, const struct uuid *manager);
 
 /* Updates m->leftovers. Call it about once a second while the manager leads. */
 void leftovers_tick(struct manager *m);
+void leftovers_clear(struct manager *m);
 /* Restarts the deadline of a temporary snapshot. It ignores any other snapshot. */
 void leftovers_renew(const struct managed_volume *v, const char *snapshot_id);
 

@@ -508,6 +508,7 @@ def scenario(t):
     keep_promise("codes.txt", codes())
     call = Caller(a)
     keep_promise("api.txt", call.description.entries())
+    call("GET", "/v1/status")  # With two hosts, it has a note with remedies.
     use_credentials(t, call, a)
     w.join(a.token(), w.disk(), "--witness")
     call.arguments |= {"disk": "b-disk1", "name": "b"}

@@ -289,13 +289,14 @@ TEST(a_draft_is_named_an_hour_after_its_restore_has_ended)
     why_set(&export, "%s+token=%s", name, json_text(reply, "token"));
     connect_client("fe1", export.text);
     pass_s(10);
-    assert_int_equal(json_object_size(leading()->leftovers), 0);
+    assert_int_equal(leading()->leftovers.n, 0);
     disconnect_client();
     pass_s(90);
     assert_no_problem();
-    json_t *leftover = json_object_get(leading()->leftovers, group_key(id).text);
-    assert_int_equal(json_count(leftover, "deadline_s"), 3600);
-    json_put_count(leftover, "deadline_s", 10); /* A simulated hour would take too long. */
+    struct leftover *leftover = leading()->leftovers.at;
+    assert_int_equal(leftover->volume, id);
+    assert_int_equal(leftover->deadline_s, 3600);
+    leftover->deadline_s = 10; /* A simulated hour would take too long. */
     expect_problem("operation_unfinished", name, "`qbd volume delete incomplete-restore-");
     expect_problem_to_outlast_the_leader("operation_unfinished");
     ask("DELETE " DB, id);
