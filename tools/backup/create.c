@@ -193,7 +193,7 @@ static int take_snapshots(struct creation *all, unsigned n, struct why *why)
     json_t *first = n > 1 ? json_array_get(reply, 0) : reply;
 
     /* After a lost reply the snapshots may exist, so they are recorded for the cleanup as well. */
-    bool may_exist = reply || strcmp(all->cluster->api.code, "outcome_unknown") == 0;
+    bool may_exist = reply || api_code_is_in_doubt(all->cluster->api.code);
     json_array_extend(all->result->warnings, json_object_get(first, "warnings"));
     for (unsigned i = 0; may_exist && i < n; i++)
         TEXT_SET(all[i].own_snapshot, n > 1 ? json_text_or(first, "id", name) : HEX(id).s);

@@ -37,16 +37,10 @@
 
 /* ---- requests to the manager ---- */
 
-static bool is_temporary_error(const char *code)
-{
-    return strcmp(code, "no_leader") == 0 || strcmp(code, "outcome_unknown") == 0 ||
-           strcmp(code, "unavailable") == 0;
-}
-
 /* Pauses and returns true if the last request has failed because of an outage that may end. */
 static bool waits_for_retry(const struct restore *r, uint64_t began_ms, struct why *why)
 {
-    return is_temporary_error(r->cluster->api.code) &&
+    return api_code_is_temporary(r->cluster->api.code) &&
            clock_now_ms() < began_ms + RETRY_TIMEOUT_MS &&
            task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0;
 }

@@ -126,7 +126,7 @@ json_t *snapshot_take_together(struct cluster_handle *c, json_t *volume_ids, con
     json_auto_t *body = json_pack("{ss sO ss}", "name", name, "volume_ids", volume_ids,
                                   "request_id", snapshot_id_text(&request).s);
     json_t *reply = post_frozen(c, ids, n, "/v1/snapshots", body, why);
-    if (reply || strcmp(c->api.code, "outcome_unknown") != 0)
+    if (reply || !api_code_is_in_doubt(c->api.code))
         return reply;
 
     /* The repetition replaces the snapshots of a leader that has died between two volumes. If it
@@ -134,7 +134,7 @@ json_t *snapshot_take_together(struct cluster_handle *c, json_t *volume_ids, con
     reply = post_frozen(c, ids, n, "/v1/snapshots", body, why);
     json_t *first = json_array_get(reply, 0);
     if (!reply)
-        TEXT_SET(c->api.code, "outcome_unknown");
+        TEXT_SET(c->api.code, API_CODE_IN_DOUBT);
     else if (c->api.status != 201 && json_array_size(json_object_get(first, "frozen")) > 0)
         json_object_update_new(
             first, json_pack("{s[] s[s]}", "frozen", "warnings",

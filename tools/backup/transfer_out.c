@@ -159,7 +159,7 @@ int transfer_export_volume(struct cluster_handle *c, json_t *volume, bool freeze
     snapshot_use_end(use);
 
     /* After a lost reply, the snapshot may exist too. */
-    if ((snapshot || strcmp(c->api.code, "outcome_unknown") == 0) &&
+    if ((snapshot || api_code_is_in_doubt(c->api.code)) &&
         !drop_snapshot(c, volume_id, name, &left))
         fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", COMMAND, title, name,
                 left.text);

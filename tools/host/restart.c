@@ -33,11 +33,7 @@ struct restart {
 
 static bool is_temporary(const char *code)
 {
-    static const char *const codes[] = {"refused", "no_leader", "unavailable", "outcome_unknown"};
-    for (size_t i = 0; i < ARRAY_LEN(codes); i++)
-        if (strcmp(code, codes[i]) == 0)
-            return true;
-    return false;
+    return api_code_is_temporary(code) || strcmp(code, "refused") == 0;
 }
 
 /* Asks the leader once to begin this host's turn (POST) or to end it (DELETE). Returns true if the

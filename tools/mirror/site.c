@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/api/api_code.h"
 #include "base/api/manager_curl.h"
 #include "base/api/mirror_batch.h"
 #include "base/util/json.h"
@@ -114,7 +115,7 @@ static long ask_manager(struct site_client *c, const char *body, struct reply *r
         status / 100 == 2 ? NULL : printable_json(json_loadb(r->data, r->len, 0, NULL));
     json_t *error = json_object_get(json, "error");
     why_set(why, "%s", json_text_or(error, "message", "its reply is not valid"));
-    return json_text_is(error, "code", "no_leader") ? 0 : status;
+    return api_code_lacks_leader(json_text(error, "code")) ? 0 : status;
 }
 
 void *site_ask(struct site_client *c, const json_t *body, size_t *ret_bytes, struct why *why)

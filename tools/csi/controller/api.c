@@ -254,9 +254,6 @@ static enum grpc_code code_for(const char *api_code)
         const char *name;
         enum grpc_code code;
     } codes[] = {
-        {"no_leader", GRPC_UNAVAILABLE},
-        {"unavailable", GRPC_UNAVAILABLE},
-        {"outcome_unknown", GRPC_UNAVAILABLE},
         {"login_required", GRPC_UNAVAILABLE},
         {"too_many_logins", GRPC_UNAVAILABLE},
         {"login_failed", GRPC_UNAUTHENTICATED},
@@ -274,6 +271,8 @@ static enum grpc_code code_for(const char *api_code)
         {"host_removed", GRPC_PERMISSION_DENIED},
     };
 
+    if (api_code_is_temporary(api_code))
+        return GRPC_UNAVAILABLE;
     for (size_t i = 0; i < ARRAY_LEN(codes); i++)
         if (strcmp(codes[i].name, api_code) == 0)
             return codes[i].code;

@@ -235,7 +235,7 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
     if (!c->status) {
         /* A change that was sent may have taken effect, so it must not be sent again. */
         bool unknown = sent && !c->renews && strcmp(x->method, "GET") != 0;
-        TEXT_SET(c->code, unknown ? "outcome_unknown" : "no_leader");
+        TEXT_SET(c->code, unknown ? API_CODE_IN_DOUBT : API_CODE_NO_LEADER);
         if (unknown)
             why_append(why, "the outcome is unknown");
         return unknown;
@@ -253,7 +253,7 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
     TEXT_SET(c->code, x->reply ? "" : code);
     if (!x->reply)
         TEXT_SET(why->text, message);
-    return strcmp(c->code, "no_leader") != 0;
+    return !api_code_lacks_leader(c->code);
 }
 
 /* The manager's own clock may be wrong, so another manager may admit the request. */
@@ -293,7 +293,7 @@ json_t *api_client_call(struct api_client *c, const char *method, const char *pa
     json_decref(body);
 
     c->status = 0;
-    TEXT_SET(c->code, "no_leader");
+    TEXT_SET(c->code, API_CODE_NO_LEADER);
     why_set(why, "this host knows no manager");
 
     bool announces = c->command;

@@ -5,6 +5,7 @@
 
 #include <jansson.h>
 
+#include "base/api/api_code.h"
 #include "base/rpc/book.h"
 #include "tools/lib/common/command.h"
 
@@ -37,7 +38,7 @@ struct api_client {
     /* The session of a user as NAME=VALUE, or "". A call of POST /v1/session sets it. */
     char cookie[API_COOKIE_BYTES];
     /* The result of the last call. The status is 0 if no manager has answered. The code is then
-     * "no_leader", or "outcome_unknown" if a manager may have received a change. */
+     * API_CODE_NO_LEADER, or API_CODE_IN_DOUBT if a manager may have received a change. */
     long status;
     char code[NAME_MAX_BYTES];
     bool has_timed_out; /* An attempt of any call has run out of time. */

@@ -183,7 +183,7 @@ json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body,
     if (json_object_get(body, "password") && confirm_managers(c, why) < 0) {
         why_append(why, "the password was not sent, because a removed manager could receive it");
         c->api.status = 0;
-        TEXT_SET(c->api.code, "no_leader");
+        TEXT_SET(c->api.code, API_CODE_NO_LEADER);
         json_decref(body);
         return NULL;
     }

@@ -63,7 +63,7 @@ static int follow(struct invocation *in, const char *id, uint64_t limit)
         json_t *all = json_array();
         json_array_append_new(in->replies, all);
         int err = fetch(in, id, after, after ? UINT64_MAX : limit, all);
-        if (err && strcmp(in->cluster.api.code, "no_leader") != 0)
+        if (err && !api_code_lacks_leader(in->cluster.api.code))
             return -1;
 
         for (size_t i = err ? 0 : json_array_size(all); i-- > 0; outcome_flush_stdout()) {

@@ -418,7 +418,7 @@ int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
 
 bool verb_outcome_is_unknown(const struct invocation *in)
 {
-    return strcmp(in->cluster.api.code, "outcome_unknown") == 0;
+    return api_code_is_in_doubt(in->cluster.api.code);
 }
 
 json_t *verb_call(struct invocation *in, const char *method, json_t *body, const char *path, ...)
@@ -445,7 +445,7 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
         json_array_append_new(in->replies, reply);
     else if (verb_outcome_is_unknown(in))
         why_append(&in->why, "the change may still take effect");
-    else if (strcmp(in->cluster.api.code, "no_leader") == 0 && in->cluster.api.status == 0)
+    else if (api_code_lacks_leader(in->cluster.api.code) && in->cluster.api.status == 0)
         why_append(&in->why, "run qbd status%s to see why", in->cluster.option);
     else if (changes)
         why_append(&in->why, "nothing was changed");
