@@ -21,6 +21,7 @@
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "tools/device/record_fallback.h"
+#include "tools/lib/admin/client_nbd.h"
 
 /* After a device is detached, the holder may need this long to see its connections end. */
 #define CLOSING_MS 10000u

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "tests/lib/test.h"
-#include "tools/lib/admin/client.h"
+#include "tools/lib/admin/client_nbd.h"
 
 #define TIMEOUT_MS 20000u
 #define GO_BYTES 37u       /* the client's flags, and GO for "+device" with two information items */

@@ -2,6 +2,7 @@
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
  * device and connects it (see tools/device/). */
 #include "base/input/secret.h"
+#include "tools/lib/admin/client_nbd.h"
 #include "tools/lib/common/distro.h"
 #include "tools/lib/common/program.h"
 #include "tools/host/devices/device.h"

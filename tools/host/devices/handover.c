@@ -13,6 +13,7 @@
 
 #include "base/daemon/node_dir.h"
 #include "base/daemon/socket_user_format.h"
+#include "tools/lib/admin/client_nbd.h"
 
 #define ASK_MS 3000u
 #define INITIAL_PID_NAMESPACE 0xEFFFFFFCu /* PROC_PID_INIT_INO of the kernel. */

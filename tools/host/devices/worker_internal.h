@@ -7,6 +7,7 @@
 
 #include "tools/device/driver/queue.h"
 #include "tools/host/devices/device.h"
+#include "tools/lib/admin/client_nbd.h"
 
 #define CHECK_MS 1000u      /* The interval for checking the connection and the volume's size. */
 #define PAUSE_MS 100u       /* The same interval while the device has no connection. */

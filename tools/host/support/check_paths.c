@@ -19,6 +19,7 @@
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "tools/host/support/checks.h"
+#include "tools/lib/admin/client_nbd.h"
 
 #define OFFSET_WARNING_S 10
 #define OFFSET_ERROR_S 3600 /* docs/guide/install.md#requirements */

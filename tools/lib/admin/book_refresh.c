@@ -13,6 +13,7 @@
 #include "base/util/text.h"
 #include "tools/lib/admin/api_client.h"
 #include "tools/lib/admin/client.h"
+#include "tools/lib/admin/client_nbd.h"
 
 #define ANSWER_MS 10000u /* For a manager that has shown that it runs. */
 

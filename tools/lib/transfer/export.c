@@ -8,7 +8,7 @@
 
 #include "base/tls/pki.h"
 #include "base/util/bits.h"
-#include "tools/lib/admin/client.h"
+#include "tools/lib/admin/client_nbd.h"
 #include "tools/lib/admin/pinned_tls.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/lib/transfer/tunnel.h"

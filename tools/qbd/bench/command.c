@@ -2,6 +2,7 @@
 /* The command qbd bench (docs/man/qbd-bench.scd). This file parses the command line and refuses to
  * overwrite data without --overwrite. bench.h lists the other files. */
 #include "base/util/text.h"
+#include "tools/lib/admin/client_nbd.h"
 #include "tools/lib/admin/pinned_tls.h"
 #include "tools/qbd/bench/bench.h"
 #include "tools/lib/common/terminal.h"

@@ -9,6 +9,7 @@
 #include "base/proto/client_list.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
+#include "tools/lib/admin/client_nbd.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/local/local.h"
 
