@@ -1,0 +1,535 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that change a volume, and take it out of the trash. */
+#include "base/api/claim.h"
+#include "base/api/property.h"
+#include "base/proto/client_list.h"
+#include "base/proto/disk_class.h"
+#include "base/proto/draft.h"
+#include "base/rpc/principal.h"
+#include "base/util/units.h"
+#include "manager/routes/volume/referrers.h"
+#include "manager/space/admission.h"
+
+#define CODE_RULE                                                                  \
+    "a volume cannot change between replicas and erasure coding; " DO_CLONE_LAYOUT \
+    ", and flatten the clone"
+
+struct alteration {
+    struct operation op;
+    const char *name;
+    json_int_t size_bytes, replicas, sector_bytes;
+    int shrink, restore;
+    /* The class that a volume without one gets, so that a healed copy can return to it. */
+    struct class_name home;
+    json_t *clients, *add_clients, *remove_clients;
+    char former_name[NAME_MAX_BYTES];
+    char client_list[LABEL_CLIENTS_BYTES];
+    struct referrers referrers; /* Before a rename. */
+};
+
+static bool asks_for(const struct alteration *a, const char *key)
+{
+    return json_object_get(a->op.rq->body, key);
+}
+
+/* Counts the properties of the request that are in the volume's record, and not in its label. */
+static size_t count_recorded(const struct alteration *a)
+{
+    return (size_t)asks_for(a, "locality") + (size_t)asks_for(a, "heal_on_any_class");
+}
+
+static bool lifts_storage_limit(const struct alteration *a)
+{
+    json_t *element;
+    size_t i;
+    json_array_foreach(a->remove_clients, i, element)
+        if (client_element_kind(json_string_value(element)) == ELEMENT_STORAGE_LIMIT)
+            return true;
+    return a->clients && json_array_size(a->clients) == 0;
+}
+
+/* Removing the last storage host from a list must fence that host, and not admit all of them. */
+static int edit_list(const struct alteration *a, struct label *label,
+                     char list[LABEL_CLIENTS_BYTES], struct why *why)
+{
+    const struct book *book = a->op.manager->book;
+    bool keeps_limit = principal_list_limits_storage(book, list) && !lifts_storage_limit(a);
+
+    if (a->clients)
+        text_set(list, a->client_list, LABEL_CLIENTS_BYTES);
+    client_list_remove(list, a->remove_clients);
+
+    json_auto_t *added = writer_allow(book, label, a->add_clients);
+    if (client_list_add(list, added, why) < 0)
+        return -1;
+
+    if (!keeps_limit || principal_list_limits_storage(book, list))
+        return 0;
+    json_auto_t *limit = client_list_split(CLIENT_STORAGE_LISTED);
+    return client_list_add(list, limit, why);
+}
+
+static int check_resize(struct change *c, const struct membership *m, uint64_t size_blocks)
+{
+    const struct alteration *a = c->user;
+    const struct managed_group *stalled = rule_find_stalled_further(c->group->volume);
+
+    if (size_blocks < m->size_blocks && !a->shrink)
+        return change_refuse(
+            c, -EINVAL, "it has %s, and a smaller size discards data; " DO_SHRINK " to do that",
+            units_size((uint64_t)m->size_blocks * BLOCK_SIZE).s);
+    if (size_blocks < m->size_blocks && stalled)
+        return change_refuse(c, -EINVAL,
+                             "a shrink needs all its parts, and a majority of the replicas of part "
+                             "%u does not answer; start their disks (" SEE_STATUS ")",
+                             stalled->index);
+
+    /* S6: the survivor of a recovery may still have data that a shrink has discarded. */
+    bool uses_old_range = size_blocks > m->size_blocks &&
+                          m->size_blocks < layout_of(c->group->volume->id, &m->label).n_blocks;
+    const struct managed_group *unsure =
+        stalled ? stalled : rule_find_recovered_further(c->group->volume);
+    if (uses_old_range && unsure)
+        return change_refuse(c, -EINVAL,
+                             "this growth needs all its parts, and part %u does not serve; start "
+                             "its disks, or try again after its recovery (" SEE_STATUS ")",
+                             unsure->index);
+    return 0;
+}
+
+static int alter_size(struct change *c, struct membership *m)
+{
+    const struct alteration *a = c->user;
+    uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
+
+    /* A coded volume consists of whole stripes, so its size is rounded up. */
+    size_blocks += size_blocks % label_unit_blocks(&m->label);
+    int err = check_resize(c, m, size_blocks);
+    if (err == 0)
+        m->size_blocks = size_blocks;
+    return err;
+}
+
+static void alter_name(const struct alteration *a, struct label *label)
+{
+    if (!a->name)
+        return;
+
+    /* A restore must notice that other clients could write while its volume had another name. */
+    bool gets_draft_name = draft_has_name(a->name) && !label_is(label, IS_RESTORING);
+    if (gets_draft_name && !label->attached_to[0])
+        label_reset_attachments(label, "", manager_draw_token(a->op.manager));
+    TEXT_SET(label->name, a->name);
+}
+
+static int alter_replicas(struct change *c, struct label *label)
+{
+    const struct alteration *a = c->user;
+
+    /* check_code() has missed this if no disk had reported the label yet. */
+    if (a->replicas && label_is_coded(label))
+        return change_refuse(c, -EINVAL, CODE_RULE);
+    if (a->replicas)
+        label->n_replicas = (uint8_t)a->replicas;
+    return 0;
+}
+
+static int alter_clients(struct change *c, struct label *label)
+{
+    const struct alteration *a = c->user;
+    struct why why;
+    char list[LABEL_CLIENTS_BYTES];
+    TEXT_SET(list, label_clients(label));
+
+    if (edit_list(a, label, list, &why) < 0)
+        return change_refuse(c, -EINVAL, "%s", why.text);
+    if (rights_check_list(a->op.rq, label_clients(label), list, &why) < 0)
+        return change_refuse(c, -EACCES, "%s", why.text);
+    return attachment_set_clients(c, label, list, !a->clients && !a->remove_clients);
+}
+
+static void alter_properties(const struct alteration *a, struct label *label)
+{
+    /* The table of conditions refuses a new sector size for an attached volume, and the holder
+     * refuses it for one with clients. */
+    if (a->sector_bytes != 0 && a->sector_bytes != label_sector_bytes(label))
+        label->flags ^= LABEL_SMALL_SECTORS;
+
+    volumes_set_properties(a->op.rq, label);
+    if (!label->disk_class[0])
+        TEXT_SET(label->disk_class, a->home.s);
+}
+
+static bool only_places(const struct alteration *a)
+{
+    size_t n_placing = (size_t)asks_for(a, "replicas") + (size_t)asks_for(a, "class") +
+                       (size_t)asks_for(a, "heal_on_any_class");
+    return n_placing > 0 && n_placing == json_object_size(a->op.rq->body);
+}
+
+/* The edit of a change. Its steps take effect together, or not at all. */
+static int alter(struct change *c, struct membership *m)
+{
+    const struct alteration *a = c->user;
+    const struct membership before = *m;
+
+    /* A volume that is only hidden gets the code `refused` here, for compatibility. */
+    if (permission_ask(c, &m->label, only_places(a) ? ACTION_PLACE : ACTION_SET) < 0)
+        return label_is(&m->label, IS_DELETED) ? -EIDRM : -EINVAL;
+
+    int err = alter_size(c, m);
+    if (err < 0)
+        return err;
+
+    alter_name(a, &m->label);
+    err = alter_replicas(c, &m->label);
+    if (err == 0)
+        err = alter_clients(c, &m->label);
+    if (err < 0)
+        return err;
+    alter_properties(a, &m->label);
+
+    /* A growth that is refused must create no groups. */
+    err = permission_check_edit(c, &before, m);
+    return err < 0 ? err : allocation_cover(c->user, m);
+}
+
+static int undelete(struct change *c, struct membership *m)
+{
+    const struct alteration *a = c->user;
+    if (label_is_visible(&m->label) && strcmp(m->label.name, a->name) == 0)
+        return 0;
+    if (!label_is_in_trash(&m->label))
+        return change_refuse(c, -ENOENT, "it is not in the trash; " SEE_EVENTS);
+
+    MARK("manager: a volume is undeleted");
+    TEXT_SET(m->label.name, a->name);
+    m->label.flags &= ~LABEL_HIDDEN;
+    m->label.trash = (struct trash_entry){0};
+    return 0;
+}
+
+/* The other site still uses the former name, so a volume that returns under a new name leaves. */
+static void leave_mirror_if_renamed(const struct operation *op, json_t *warnings)
+{
+    struct mirror_record record = mirror_of(op->volume);
+    const char *name;
+    json_t *id;
+
+    if (claim_is_deleted(managed_label(op->volume), op->volume->id))
+        return;
+    json_object_foreach(record.volumes, name, id) {
+        if (group_key_parse(json_string_value(id)) != op->volume->id ||
+            strcmp(name, managed_name(op->volume)) == 0)
+            continue;
+        json_array_append_new(warnings, json_sprintf("with its new name, the volume has left its "
+                                                     "mirror with site %s; see `qbd mirror add`",
+                                                     record.site));
+        mirror_take_out(op->manager, &record, name);
+        return;
+    }
+}
+
+static void warn_of_sector_size(json_t *warnings)
+{
+    json_array_append_new(
+        warnings,
+        json_string(
+            "the data is not converted, so a partition table or a file system that was made for "
+            "another sector size may be unreadable until you set that size again"));
+    json_array_append_new(warnings,
+                          json_string("the sector size also applies to the volume's snapshots, but "
+                                      "not to existing clones and backups"));
+}
+
+static void reply_altered(struct operation *op)
+{
+    const struct alteration *a = container_of(op, struct alteration, op);
+    struct overview v;
+    overview_take(op->manager, &v);
+    json_t *volume = overview_volume(&v, op->volume);
+    json_object_set_new(volume, "warnings", overview_warnings(&v, op->volume, op->rq->body));
+
+    referrers_warn(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
+    if (a->sector_bytes)
+        warn_of_sector_size(json_object_get(volume, "warnings"));
+    if (a->name)
+        leave_mirror_if_renamed(op, json_object_get(volume, "warnings"));
+
+    api_reply(op->rq, 200, volume);
+    overview_free(&v);
+}
+
+static void refresh_and_reply(struct operation *op)
+{
+    operation_refresh(op, COLLECT_ROWS, reply_altered);
+}
+
+static int record_rename(struct managed_volume *v, const char *name)
+{
+    struct volume_record record = v->record;
+    record.name = name;
+    record.new_name = "";
+    record.claim_age_s = 0;
+    return managed_update_record(v, &record);
+}
+
+/* The record has these properties, because only the manager reads them. */
+static int record_properties(const struct alteration *a)
+{
+    const json_t *body = a->op.rq->body;
+    struct volume_record record = a->op.volume->record;
+
+    if (asks_for(a, "locality"))
+        record.locality = json_flag(body, "locality");
+    if (asks_for(a, "heal_on_any_class"))
+        record.heals_on_any_class = json_flag(body, "heal_on_any_class");
+    if (asks_for(a, "class"))
+        record.spans_classes = !*class_of_volume(json_text(body, "class"));
+
+    moves_wake(a->op.manager);
+    return managed_update_record(a->op.volume, &record);
+}
+
+static void on_altered(struct operation *op)
+{
+    const struct alteration *a = container_of(op, struct alteration, op);
+    if (a->name && record_rename(op->volume, a->name))
+        operation_fail(op, 507, "no_space", "its record is too long");
+    else if (count_recorded(a) == 0 && !asks_for(a, "class"))
+        refresh_and_reply(op);
+    else if (request_check_stored(op->rq, record_properties(a)))
+        operation_sync(op, refresh_and_reply);
+}
+
+static void send_alteration(struct operation *op)
+{
+    operation_change(op, op->rq->route->handle == route_undelete_volume ? undelete : alter,
+                     on_altered);
+}
+
+/* The record owns both names until the label has changed, so a new leader gives away neither. */
+static void reserve_name(struct alteration *a)
+{
+    struct managed_volume *v = a->op.volume, *user = managed_name_user(v->manager, a->name);
+    const char *pending = v->record.new_name;
+    struct volume_record record = v->record;
+    record.new_name = a->name;
+
+    if (user && user != v)
+        operation_fail(&a->op, 409, "name_taken",
+                       "a volume named %s already exists; choose another name", a->name);
+    else if (*pending && strcmp(pending, a->name) != 0)
+        operation_fail(&a->op, 409, "refused", "it is being renamed to %s; try again later",
+                       pending);
+    else if (request_check_stored(a->op.rq, managed_update_record(v, &record)))
+        operation_sync(&a->op, send_alteration);
+}
+
+static bool check_clients(struct alteration *a)
+{
+    char removed[LABEL_CLIENTS_BYTES] = "";
+    struct why why;
+    if (a->remove_clients && client_list_add(removed, a->remove_clients, &why) < 0) {
+        operation_fail(&a->op, 400, "invalid", "%s", why.text);
+        return false;
+    }
+
+    /* A stored element can always be removed. Any other mistake would leave the client admitted. */
+    const char *present = label_clients(managed_label(a->op.volume));
+    for (size_t i = 0; i < json_array_size(a->remove_clients); i++) {
+        const char *element = json_string_value(json_array_get(a->remove_clients, i));
+        if (!client_list_has(present, element) && client_element_check(element, &why) < 0) {
+            operation_fail(&a->op, 400, "invalid", "%s", why.text);
+            return false;
+        }
+    }
+
+    return volumes_take_clients(&a->op, a->clients, a->client_list) &&
+           volumes_take_clients(&a->op, a->add_clients, a->client_list);
+}
+
+static bool check_code(struct alteration *a)
+{
+    if (!asks_for(a, "erasure") &&
+        !(asks_for(a, "replicas") && label_is_coded(managed_label(a->op.volume))))
+        return true;
+    operation_fail(&a->op, 409, "refused", CODE_RULE);
+    return false;
+}
+
+/* Refuses more replicas, or another class, if the cluster has too few hosts for them. It ends the
+ * request if it returns false. */
+static bool check_hosts(struct alteration *a)
+{
+    const struct managed_volume *v = a->op.volume;
+    struct label wanted = *managed_label(v);
+    TEXT_SET(wanted.disk_class, classes_of_volume(v));
+    volumes_set_properties(a->op.rq, &wanted);
+
+    struct plan_group g = {.id = v->id,
+                           .n_wanted = a->replicas ? (uint8_t)a->replicas : wanted.n_replicas,
+                           .class_id = plan_class_id(wanted.disk_class)};
+    uint32_t disks[MEMBERS_MAX];
+    struct moves_state s;
+
+    /* Two copies need a witness, so a change to two replicas can add a member too. */
+    bool adds_member =
+        a->replicas > wanted.n_replicas || (a->replicas == 2 && wanted.n_replicas != 2);
+
+    if (!adds_member && !(g.class_id && asks_for(a, "class")))
+        return true;
+
+    struct uuid from = v->record.move.from;
+    if (a->replicas > wanted.n_replicas && progress_move_excludes(v, &from, g.n_wanted)) {
+        operation_fail(&a->op, 409, "refused",
+                       "it is moving off a disk that it needs for %u replicas; wait for the move, "
+                       "or " DO_CANCEL_MOVE,
+                       g.n_wanted, managed_name(v), v->id);
+        return false;
+    }
+
+    moves_collect_state(v->manager, &s);
+    /* A lack of space can pass, and must not hide a lack of hosts. */
+    for (uint32_t i = 0; i < s.input.n_disks; i++)
+        for (uint32_t k = 0; k < s.disks[i].n_shards; k++)
+            s.disks[i].shard[k].used_bytes = 0;
+    int err = plan_place(&s.input, &g, disks);
+    moves_free_state(&s);
+
+    if (err == -ENODEV && g.n_wanted == 2)
+        allocation_refuse_two_copies(&a->op, wanted.disk_class);
+    else if (err == -ENODEV)
+        operation_fail(&a->op, 409, "too_few_hosts",
+                       "it needs a usable disk%s%s on each of %u hosts; add or start hosts%s",
+                       g.class_id ? " of the class " : "", wanted.disk_class, g.n_wanted,
+                       g.class_id ? ", or choose another class" : "");
+    return err != -ENODEV;
+}
+
+/* Refuses a class whose disks lack the room for the volume. It ends the request then. */
+static bool check_room_in_class(struct alteration *a)
+{
+    struct managed_volume *v = a->op.volume;
+    const char *name = class_of_volume(json_text(a->op.rq->body, "class"));
+    if (!*name || strcmp(name, managed_label(v)->disk_class) == 0)
+        return true;
+
+    const struct inventory_node *disk = admission_check_class(v, name, (unsigned)a->replicas);
+    if (disk)
+        operation_fail(&a->op, 507, "no_space",
+                       "its %s of data do not fit on the disks of the class %s: together with the "
+                       "jobs that are running, disk %s would become at least %u %% full; add disks "
+                       "of that class, or free space on them",
+                       units_size(admission_stored_bytes(v)).s, name, disk->node.name,
+                       space_limit_percent(SPACE_FOR_BALANCE));
+    return !disk;
+}
+
+/* A derived class would end with the first copy that heals onto another one. */
+static void find_home(struct alteration *a)
+{
+    if (json_flag(a->op.rq->body, "heal_on_any_class") && !asks_for(a, "class"))
+        a->home = classes_home(a->op.volume);
+}
+
+static bool check_proposal(struct alteration *a)
+{
+    const struct managed_volume *v = a->op.volume;
+    struct label label = *managed_label(v);
+    struct why refusal;
+    if (a->replicas)
+        label.n_replicas = (uint8_t)a->replicas;
+
+    /* The caller need not decide about a rename that will be refused. */
+    if (a->name && permission_check(v, 0, ACTION_RENAME, &refusal) == 0)
+        TEXT_SET(label.name, a->name);
+    return proposal_check(a->op.rq, (struct proposal){.volume = v, .label = &label});
+}
+
+static bool read_alteration(struct alteration *a)
+{
+    struct api_request *rq = a->op.rq;
+    if (!request_unpack_without_properties(
+            rq, PROPERTY_CHANGES, "{s?s s?I s?b s?o s?o s?b}", "name", &a->name, "size_bytes",
+            &a->size_bytes, "shrink", &a->shrink, "add_clients", &a->add_clients, "remove_clients",
+            &a->remove_clients, "restore", &a->restore))
+        return false;
+    if (a->name && !volumes_check_name(rq, a->name, /* may_be_draft */ true))
+        return false;
+    if (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes))
+        return false;
+
+    /* These properties need more than volumes_set_properties() does. */
+    a->replicas = json_number_or(rq->body, "replicas", 0);
+    a->sector_bytes = json_number_or(rq->body, "sector_size_bytes", 0);
+    a->clients = json_object_get(rq->body, "clients");
+    return volumes_check_properties(rq);
+}
+
+static void begin_alteration(struct operation *op)
+{
+    struct alteration *a = container_of(op, struct alteration, op);
+    struct managed_volume *v = op->volume;
+    struct api_request *rq = op->rq;
+    if (!check_hosts(a) || !check_room_in_class(a) || !check_proposal(a))
+        return;
+
+    find_home(a);
+    bool keeps_label =
+        count_recorded(a) > 0 && count_recorded(a) == json_object_size(rq->body) && !*a->home.s;
+
+    /* An import resizes its draft. */
+    if (a->restore)
+        a->op.change.owned = CONDITION(IS_RESTORING);
+
+    if (a->name && strcmp(a->name, managed_name(v)) != 0)
+        referrers_find(&a->op, &a->referrers);
+    a->referrers.site[0] = '\0'; /* A mirror never follows a volume to another name. */
+
+    if (a->name)
+        reserve_name(a);
+    else if (a->shrink)
+        operation_refresh_members(&a->op, send_alteration);
+    else if (!keeps_label)
+        send_alteration(&a->op);
+    else if (permission_check(v, 0, ACTION_SET, &a->op.why) < 0)
+        operation_fail(&a->op, 409, "refused", "%s", a->op.why.text);
+    else if (expect_verify(rq, expect_describe_volume(v, &v->first.membership)))
+        on_altered(&a->op); /* The label stays as it is, so the volume needs no majority. */
+}
+
+void route_change_volume(struct api_request *rq)
+{
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
+        return;
+
+    struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
+    operation_bind_volume(&a->op, v);
+    if (!check_code(a) || !read_alteration(a) || !check_clients(a))
+        return;
+
+    /* The room for another class depends on the present fill of the disks. */
+    if (asks_for(a, "class"))
+        operation_refresh(&a->op, COLLECT_ROWS, begin_alteration);
+    else
+        begin_alteration(&a->op);
+}
+
+void route_undelete_volume(struct api_request *rq)
+{
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
+        return;
+
+    const char *name =
+        label_is_in_trash(managed_label(v)) ? managed_label(v)->trash.name : managed_name(v);
+    struct alteration *a = operation_start(rq, sizeof *a, "undelete volume %s", name);
+    operation_bind_volume(&a->op, v);
+
+    TEXT_SET(a->former_name, name);
+    a->name = a->former_name;
+    if (request_unpack(rq, "{s?s}", "name", &a->name) && volumes_check_name(rq, a->name, false))
+        reserve_name(a);
+}
