@@ -20,7 +20,6 @@ from upgrades import (
     finish_load,
     highest_level,
     start_load,
-    wait_healthy,
 )
 
 VOLUMES = {"small": ["64M"], "wide": ["3G"], "pair": ["64M", "--replicas", 2]}
@@ -48,7 +47,7 @@ class Work:
         for load in self.loads.values():
             load.wait_progress(20)
         for host, (volume, model) in zip(self.hosts, self.models.items()):
-            wait_healthy(host)
+            host.wait_healthy()
             for offset in UNLOADED, UNLOADED + MIB:
                 model.write(offset, 4 * BLOCK, f"{volume} {name}")
             snapshot = f"{volume}@{name}"
@@ -162,7 +161,7 @@ def scenario(t):
         c.qbd("backup", "restore", target, f"wide@{name}", name)
         require_contents(c.uri(name), work.snapshots[f"wide@{name}"])
         run(["qemu-img", "compare", "-f", "raw", "-F", "raw", c.uri(name), c.uri(f"wide@{name}")])
-    wait_healthy(a)
+    a.wait_healthy()
 
 
 main(scenario)

@@ -18,7 +18,7 @@ import sys
 from hosts import Api
 from qbdtest import BIN, SKIPPED, eventually, main, require, run, say, wait_until
 from samples import HERE, require_contents
-from upgrades import InstalledHost, build_baseline, finish_load, start_load, wait_healthy
+from upgrades import InstalledHost, build_baseline, finish_load, start_load
 
 SAMPLE = HERE / "level-1"
 USERS = {"root": 0, "qbd": 61234, "qbd-manager": 61230}
@@ -65,7 +65,7 @@ def change_all(hosts, loads, build, name):
         for load in loads.values():
             load.wait_progress(20)
         for host in hosts:
-            wait_healthy(host)
+            host.wait_healthy()
             host.qbd("snapshot", "create", f"load-{host.name}@{name}-{changing.name}")
             wait_until(f"{host.name} has stored level 2", lambda: stored_levels(host) == {2})
         check_stored_contents(changing)
@@ -91,7 +91,7 @@ def scenario(t):
     hosts = a, b, c = unpack_hosts(t, old)
     for start in [t.popen(host.argv("cluster", "start")) for host in hosts]:
         require(start.wait() == 0, "a host does not start")
-    wait_healthy(a)
+    a.wait_healthy()
     check_stored_contents(a)
 
     loads = {}

@@ -120,4 +120,4 @@ def restore_power(*servers):
         ip(f"link set dev {server.name} up")
     for server in servers:
         server.qbd("cluster", "start")
-    wait_until("health", lambda: servers[0].json("status")["health"] == "ok", 180, 1)
+    servers[0].wait_healthy(180)

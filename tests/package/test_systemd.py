@@ -12,7 +12,7 @@ import deb
 from guide import guide, session_commands
 from hosts import Host
 from machine import SMALL_EXT4, Machine
-from qbdtest import SCALE, main, require, wait_until
+from qbdtest import SCALE, main, require
 
 ADDRESS, NEIGHBORS = "192.0.2.11", ["192.0.2.12", "192.0.2.13"]  # The first one is in deploy.md.
 UNITS = ["qbd-replica@host-1-disk1", "qbd-nbdserver@host-1-frontend", "qbd-manager@host-1-manager"]
@@ -34,10 +34,6 @@ def follow(m, page, heading):
 
 def pids(m):
     return m.sh(f"systemctl show --value -p MainPID {' '.join(UNITS)} | xargs").split()
-
-
-def wait_healthy(host):
-    wait_until("the cluster is healthy", lambda: host.json("status")["health"] == "ok", 300, 1)
 
 
 def wait_mounted(m, device, path):
@@ -101,7 +97,7 @@ def purge(m, hosts):
     require(set(before) <= set(m.sh(files).split()), "the purge has deleted files")
     follow(m, "install", "Install the package")
     m.sh("qbd cluster start")
-    wait_healthy(hosts[0])
+    hosts[0].wait_healthy(300)
     m.sh("qbd attach db; mount /dev/qbd/db /srv/db")
     check_data(m)
 
@@ -116,9 +112,9 @@ def scenario(t):
     follow(m, "attach", "Attach and mount a new volume")
     follow(m, "attach", "At boot")
     m.sh("head -c 4M /dev/urandom >/srv/db/first; sha256sum /srv/db/first >/root/sums")
-    wait_healthy(hosts[0])
+    hosts[0].wait_healthy(300)
     upgrade(t, m, hosts)
-    wait_healthy(hosts[0])
+    hosts[0].wait_healthy(300)
     follow(m, "encryption", "Create an encrypted volume")
     follow(m, "encryption", "Open and mount it at boot")
     m.sh("cp /srv/db/first /srv/vault")
@@ -126,7 +122,7 @@ def scenario(t):
     m.sh("head -c 4M /dev/urandom >/srv/db/unsynced; sha256sum /srv/db/unsynced >>/root/sums")
     m.reboot()
     check_data(m)
-    wait_healthy(hosts[0])
+    hosts[0].wait_healthy(300)
     # An emulated host that has just booted may answer so slowly that doctor reports it.
     m.sh("timeout 400 sh -c 'until qbd doctor; do sleep 10; done'")
     use_encrypted_volume(m)

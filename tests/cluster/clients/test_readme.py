@@ -65,7 +65,7 @@ def rebuild(t, hosts):
     report = hosts[2].sh(REBUILD.replace("/dev/sdc", " ".join([hosts[2].disk(2), *SMALL])))
     require("qbd cluster start on host3" in report, "the rebuild does not release the drive")
     hosts[2].sh("qbd cluster start")
-    wait_until("health", lambda: hosts[0].json("status")["health"] == "ok", 60)
+    hosts[0].wait_healthy()
 
     # Every majority now includes the rebuilt disk.
     lose_disk(hosts[1])

@@ -157,7 +157,7 @@ def one_lost_disk(c):
     require("replica-2(unavailable)" in c.tool("volume", "list", "--wide").stdout, "no mark")
 
     c.restart("replica-2")
-    wait_until("the disk is back", lambda: c.json("status")["health"] == "ok")
+    c.wait_healthy()
 
 
 def restored_layouts(t):

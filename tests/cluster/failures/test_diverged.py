@@ -22,15 +22,6 @@ def reports(c, name, state):
     return g["state"] == state and any(p["code"] == "log_diverged" for p in g.get("problems", []))
 
 
-def wait_healthy(c):
-    wait_until(
-        "no problem is reported",
-        lambda: c.tool("status", "--check", check=False).returncode == 0,
-        60,
-        0.2,
-    )
-
-
 def evade_the_stamps(c, name):
     """Begins a new list of starts behind all stamps, which then give no verdict."""
     c.restart(name)
@@ -96,7 +87,7 @@ def keep_the_majority(t):
     require(reports(c, "replica-1", "diverged"), "the manager has decided without the operator")
     c.tool("volume", "move", "vol0", "--from", "replica-1")
     c.wait_up_to_date(3)
-    wait_healthy(c)
+    c.wait_healthy()
     t.compare(uri, "kept")
     c.qbd("stop")
     say("the majority was kept")
@@ -116,7 +107,7 @@ def keep_the_outvoted_replica(t):
     t.compare(uri, "lost")
     c.discard_given_up(*REPLICAS[1:])
     c.wait_up_to_date(3)
-    wait_healthy(c)
+    c.wait_healthy()
     c.kill("replica-1")
     t.compare(uri, "lost")
     say("the outvoted replica was kept, with the writes that the others had lost")

@@ -112,7 +112,7 @@ def scenario(t):
     c.tool("orphan", "delete", orphan, "--yes")
     c.create("broken", "1M")
     c.tool("volume", "delete", "single", "--now", "--yes")
-    wait_until("the cluster is healthy", lambda: c.json("status")["health"] == "ok", 60, 0.2)
+    c.wait_healthy()
     t.compare(c.uri_of("renamed"), "data")
     verify(c.uri, t.path("model"))
 

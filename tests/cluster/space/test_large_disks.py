@@ -169,13 +169,6 @@ def metric(host, name):
     return sum(values) if values else None
 
 
-def wait_healthy(host):
-    def is_healthy():
-        return host.qbd("status", "--check", check=False, timeout=COMMAND_S).returncode == 0
-
-    wait_until("the cluster is healthy", is_healthy, STALL_S, 1)
-
-
 def start_cluster(t, drives):
     for daemon, options in OPTIONS.items():
         os.environ[f"QBD_{daemon}_OPTIONS"] = f"{options} --no-polling"
@@ -204,7 +197,7 @@ def kill_all_under_load(hosts, volume, memory):
     wait_until("the daemons have ended", lambda: not any(any(h.pids()) for h in hosts), STALL_S)
     for host in hosts:
         host.qbd("cluster", "start", timeout=COMMAND_S)
-    wait_healthy(hosts[0])
+    hosts[0].wait_healthy(STALL_S)
     volume.connect(hosts[0])
     volume.resolve_unanswered()
 
@@ -305,7 +298,7 @@ def scenario(t):
     compare_copies(t, hosts[0], [*drives[:2], drives[3]])
     volume.verify()
     require_that_a_wrong_byte_fails(volume)
-    wait_healthy(hosts[0])
+    hosts[0].wait_healthy(STALL_S)
     n_bad = metric(hosts[0], "qbd_replica_bad_blocks_total")
     require(n_bad == 0, f"the disks have found {n_bad} damaged blocks")
     memory.check()

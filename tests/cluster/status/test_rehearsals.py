@@ -115,7 +115,7 @@ def flapping_address(a, c):
     expect(a, ("address_changed", c.name))
     require("host_cloned" not in a.qbd("events", "--json").stdout, "it was called a clone")
     c.qbd("cluster", "reconnect", a.address, "--address", "192.0.2.99")
-    wait_until("the health is ok", lambda: a.json("status")["health"] == "ok", 90, 1)
+    a.wait_healthy()
 
 
 def scenario(t):

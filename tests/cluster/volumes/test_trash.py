@@ -116,7 +116,7 @@ def empties_past_a_failure(c):
     c.restart("replica-3")
     eventually(lambda: c.tool("trash", "empty", "--yes"), 60)
     require(not trash(c), "the second attempt has left an entry")
-    wait_until("all is healthy", lambda: c.json("status")["health"] == "ok", 60, 0.1)
+    c.wait_healthy()
 
 
 def makes_room(t, c):

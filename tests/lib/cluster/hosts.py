@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 
-from qbdtest import BIN, QBD, SCALE, SKIPPED, Cluster, require, run, say, wait_until
+from qbdtest import BIN, QBD, SCALE, SKIPPED, Installation, require, run, say, wait_until
 
 SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
 # On a slow machine, a command can print "verified 1 MiB of 5 MiB, 1 MiB/s" before its error.
@@ -34,9 +34,7 @@ def refused(result, text, status=1):
     )
 
 
-class Host:
-    check_logs, log = Cluster.check_logs, Cluster.log
-
+class Host(Installation):
     def __init__(self, t, name, address=None, prefix=()):
         """`prefix` is a command that runs its arguments on the host."""
         self.name, self.dir, self.prefix = name, t.path(name), prefix
@@ -66,6 +64,9 @@ class Host:
     def qbd(self, *args, **kw):
         return run(self.argv(*args), **kw)
 
+    def tool(self, *args, **kw):
+        return self.qbd(*args, **kw)
+
     def on_terminal(self, answer, *args):
         """Runs qbd with a terminal as its input, on which `answer` has been typed."""
         keyboard, terminal = os.openpty()
@@ -81,9 +82,6 @@ class Host:
         output = run([*self.prefix, "bash", "-ec", script], env=environment, timeout=600).stdout
         say(output)
         return output
-
-    def json(self, *args):
-        return json.loads(self.qbd(*args, "--json").stdout)
 
     def disk(self, number=1):
         return f"{self.dir}-disk{number}"

@@ -172,7 +172,50 @@ def connect_tls(root, address):
     return context.wrap_socket(connect_tcp(address))
 
 
-class Cluster:
+class Installation:
+    """Daemons whose files are in `dir`. `tool(*arguments)` runs a command of qbd on them."""
+
+    def json(self, *command):
+        return json.loads(self.tool(*command, "--json").stdout)
+
+    def wait_healthy(self, timeout=90):
+        def is_healthy():
+            return self.tool("status", "--check", check=False, timeout=timeout).returncode == 0
+
+        wait_until("the cluster is healthy", is_healthy, timeout, 0.2)
+
+    def log(self, name):
+        with open(os.path.join(self.dir, "logs", name + ".log"), errors="replace") as f:
+            return f.read()
+
+    def check_logs(self):
+        """Daemons that said something that they never should."""
+        logs = os.path.join(self.dir, "logs")
+        for name in sorted(os.listdir(logs)) if os.path.isdir(logs) else []:
+            with open(os.path.join(logs, name), errors="replace") as f:
+                for line in f:
+                    bad = next(
+                        (
+                            w
+                            for w in (
+                                "Assertion",
+                                "assertion failed",
+                                "AddressSanitizer",
+                                "runtime error:",
+                                "LeakSanitizer",
+                                "ThreadSanitizer",
+                            )
+                            if w in line
+                        ),
+                        None,
+                    )
+                    if bad:
+                        raise Failure(f"{name}: {line}{f.read(4000)}")
+
+
+class Cluster(Installation):
+    """A cluster of `qbd local`."""
+
     def __init__(self, base, name="cluster"):
         self.dir = os.path.join(base, name)
         self.uri = None
@@ -188,13 +231,15 @@ class Cluster:
     def tool(self, command, *args, check=True, timeout=120.0):
         """Any other command of qbd, on this cluster.
 
-        A report is taken again if a daemon was too late for it, because the machine may stall.
+        A report for which a daemon was too late is taken again only on an overloaded machine.
+        Elsewhere that would hide a daemon that has become slow.
         """
         argv = [QBD, command, *map(str, args), "--dir", self.dir]
         is_report = command in ("status", "metrics") or args[:1] in (("list",), ("show",))
         for _ in range(3):
             r = run(argv, check=check, timeout=timeout)
-            if not is_report or not TIMED_OUT.search(r.stdout) or self.has_paused_daemon():
+            was_late = is_report and TIMED_OUT.search(r.stdout) and not self.has_paused_daemon()
+            if not was_late or os.getloadavg()[0] <= len(os.sched_getaffinity(0)):
                 break
             say(f"a daemon was too late for qbd {command}")
         return r
@@ -206,9 +251,6 @@ class Cluster:
                     if f.read().rsplit(")", 1)[1].split()[0] == "T":
                         return True
         return False
-
-    def json(self, *command):
-        return json.loads(self.tool(*command, "--json").stdout)
 
     def leader(self):
         def ask():
@@ -398,10 +440,6 @@ class Cluster:
         clean = [["0"] * 4] * max(3, len(self.status(volume)["disks"]))
         require([row[-4:] for row in rows] == clean, f"the scrub reports:\n{text}")
 
-    def log(self, name):
-        with open(os.path.join(self.dir, "logs", name + ".log"), errors="replace") as f:
-            return f.read()
-
     def end(self):
         """Stops the daemons that the pid files name.
 
@@ -412,30 +450,6 @@ class Cluster:
             self.qbd(
                 "stop"
             )  # fails when something runs still; takes the socket directory's link away
-
-    def check_logs(self):
-        """Daemons that said something that they never should."""
-        logs = os.path.join(self.dir, "logs")
-        for name in sorted(os.listdir(logs)) if os.path.isdir(logs) else []:
-            with open(os.path.join(logs, name), errors="replace") as f:
-                for line in f:
-                    bad = next(
-                        (
-                            w
-                            for w in (
-                                "Assertion",
-                                "assertion failed",
-                                "AddressSanitizer",
-                                "runtime error:",
-                                "LeakSanitizer",
-                                "ThreadSanitizer",
-                            )
-                            if w in line
-                        ),
-                        None,
-                    )
-                    if bad:
-                        raise Failure(f"{name}: {line}{f.read(4000)}")
 
 
 class FrontEnd:

@@ -34,6 +34,7 @@ class TwoServers:
         self.b.join(self.a.token(), self.b.disk(), *disk_options)
         self.small.join(self.a.token(), self.small.disk(), "--witness", *witness_options)
         self.qbd, self.json, self.uri = self.small.qbd, self.small.json, self.small.uri
+        self.wait_healthy = self.small.wait_healthy
         self.wait_healthy()
 
     def add_server(self, name):
@@ -45,9 +46,6 @@ class TwoServers:
         client = nbd.NBD()
         client.connect_uri(self.uri(export))
         return client
-
-    def wait_healthy(self):
-        wait_until("the health is ok", lambda: self.json("status")["health"] == "ok", 60, 0.3)
 
     def wait_problem(self, code):
         def find():

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from hosts import Host
-from qbdtest import BIN, QBD, SKIPPED, require, run, say, verify, wait_until
+from qbdtest import BIN, QBD, SKIPPED, require, run, say, verify
 
 PROGRAMS = ("qbd", "qbd-manager", "qbd-nbdserver", "qbd-replica")
 SOURCE = Path(__file__).resolve().parents[3]
@@ -84,10 +84,6 @@ class InstalledHost(Host):
         has_yes = "--yes" in self.qbd("host", "restart", "--help").stdout
         self.qbd("host", "restart", *(["--yes"] if has_yes else []), timeout=600)
         require(self.count_daemons() == before > 0, f"{self.name} has lost a daemon")
-
-
-def wait_healthy(host):
-    wait_until("the cluster is healthy", lambda: host.json("status")["health"] == "ok", 90, 0.2)
 
 
 def start_load(t, uri, volume):
