@@ -41,7 +41,7 @@ static bool is_in_pod_storage(const char *path)
     return m && (strstr(m->root, "/kubernetes.io~empty-dir/") || strcmp(m->point, "/") == 0);
 }
 
-static int check_lasts(const char *path, struct why *why)
+static int check_lasts(const struct cluster_handle *c, const char *path, struct why *why)
 {
     const char *flaw = check_volatile(path);
     if (check_volatile_is_allowed())
@@ -53,7 +53,9 @@ static int check_lasts(const char *path, struct why *why)
             "%s is on a file system of this pod, so its backups would vanish with the pod; "
             "use s3://BUCKET/PREFIX, or a share that is mounted in the pod",
             path);
-    if (flaw)
+
+    /* A local cluster is only for trying qbd, so its disks may be in memory too. */
+    if (flaw && !c->local)
         return why_set(why, "%s %s; choose another target, or set QBD_ALLOW_VOLATILE=1 for a test",
                        path, flaw);
     return 0;
@@ -91,19 +93,19 @@ static int check_encryption_is_chosen(const struct backup_request *rq, struct wh
                    rq->target);
 }
 
-static int check_directory(const char *target, struct why *why)
+static int check_directory(const struct cluster_handle *c, const char *target, struct why *why)
 {
     struct target_name path = known_targets_name(target);
     if (new_target_check_name(target, why) < 0 || data_dir_check_mounted(path.s, why) < 0)
         return -1;
-    return check_lasts(path.s, why);
+    return check_lasts(c, path.s, why);
 }
 
 int new_target_check(struct cluster_handle *c, const struct backup_request *rq,
                      struct new_target facts, struct why *why)
 {
     bool is_s3 = target_is_s3(rq->target);
-    if (!is_s3 && check_directory(rq->target, why) < 0)
+    if (!is_s3 && check_directory(c, rq->target, why) < 0)
         return -1;
     if (!rq->starts_anew && check_never_used(c, rq->target, facts.was_used, why) < 0)
         return -1;

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from backups import SMALL
-from hosts import refused
+from hosts import Host, refused
 from qbdtest import QBD, SKIPPED, main, require, run, say, wait_until
 from s3_mock import ACCESS_KEY, SECRET_KEY, S3Mock
 
@@ -150,7 +150,12 @@ def a_pod(t, c):
     run(["mount", "--bind", scratch, t.path("tmp")])
     run(["mount", "-t", "tmpfs", "none", memory])
 
-    refused(create(c, f"{memory}/backups", env=os.environ | {"QBD_ALLOW_VOLATILE": ""}), "tmpfs")
+    host = Host(t, "host")
+    host.init()
+    host.qbd("volume", "create", "db", "4M", "--replicas", 1)
+    strict = os.environ | {"QBD_ALLOW_VOLATILE": ""}
+    refused(host.qbd("backup", "create", "db", f"{memory}/b", check=False, env=strict), "tmpfs")
+
     for target in t.path("tmp/backups"), f"{memory}/backups":
         refused(create(c, target, env=pod), "vanish with the pod")
         require_success(create(c, target))
