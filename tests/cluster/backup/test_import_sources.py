@@ -3,13 +3,14 @@
 """An import takes each whole disk, and refuses one that is cut, in use or no disk."""
 import contextlib
 import os
+import signal
 import struct
 import subprocess
 import time
 from pathlib import Path
 
 from gpt_image import make_image
-from hosts import Host
+from hosts import Host, refused
 from qbdtest import MIB, SCALE, main, require, run, wait_until
 from transfers import IMPORT, refuses, shell
 
@@ -266,7 +267,8 @@ def export_to_a_device(t, a):
 def a_fifo_waits_for_its_other_end(a):
     shell(a, "mkfifo fifo")
     for command in f"{IMPORT} fifo bad", "qbd volume export vm fifo":
-        refuses(a, f"timeout --foreground --preserve-status -k 60 1 {command}", "interrupted")
+        result = shell(a, f"timeout --preserve-status -k 60 1 {command}", check=False)
+        refused(result, "interrupted", 128 + signal.SIGTERM)
     shell(a, f"(sleep 1; cat disk.raw >fifo) & {IMPORT} fifo late")
     shell(a, "(sleep 1; cat fifo >out) & qbd volume export late fifo; wait; cmp out disk.raw")
 
