@@ -94,7 +94,7 @@ static const struct step_format {
             {"error", TEXT, OPTIONAL},      /* After a failure. */
             {"bytes", COUNT, OPTIONAL},     /* The traffic of the run. */
             {"every_s", COUNT, OPTIONAL})},
-        .answer = {OBJECT()}},
+        .answer = {OBJECT({"wanted_every_s", COUNT, OPTIONAL})}}, /* A new interval, or 0. */
 
     [SITE_HAND_OVER] = {"hand-over",
         .request = {OBJECT(STEP_OF_MIRROR)},

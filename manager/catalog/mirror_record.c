@@ -10,6 +10,7 @@ const struct field mirror_record_fields[] = {
     {FIELD_AS(FIELD_JSON_OBJECT, "volumes", mirror_record, volumes)},
     {FIELD("site", mirror_record, site)},
     {FIELD("every_s", mirror_record, every_s)},
+    {FIELD("wanted_every_s", mirror_record, wanted_every_s), .optional = true},
     {FIELD("replicas", mirror_record, replicas)},
     {FIELD("erasure", mirror_record, erasure), .optional = true},
     {FIELD("class", mirror_record, disk_class), .optional = true},

@@ -26,7 +26,8 @@ struct mirror_record {
     /* The operator's choices. */
     const char *site; /* It is "" if the record exists only for an order. */
     uint64_t every_s;
-    uint64_t replicas;                /* For new secondaries, or 0. */
+    uint64_t wanted_every_s; /* A new interval that the secondary has not taken over yet, or 0. */
+    uint64_t replicas;       /* For new secondaries, or 0. */
     const char *erasure, *disk_class; /* For new secondaries, or NULL. */
 
     /* An unfinished promotion or demotion. */

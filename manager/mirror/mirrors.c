@@ -90,6 +90,10 @@ uint64_t mirror_every_s(const struct manager *m, const struct mirror_record *rec
     struct mirror_volumes volumes = mirror_volumes(m, record);
     uint64_t own_s = record->every_s, peer_s = record->peer_every_s;
 
+    /* The secondary may already use a longer interval that it has not reported yet. */
+    if (peer_s)
+        peer_s = max_u64(peer_s, record->wanted_every_s);
+
     /* The secondary starts the rounds, so a primary prefers the interval that the secondary
      * reports. */
     uint64_t every_s = own_s && (volumes.roles != ROLE_BIT(PRIMARY) || !peer_s) ? own_s : peer_s;

@@ -389,6 +389,14 @@ static void take_report(struct api_request *rq, const struct mirror_record *reco
 
     if (json_is_object(memory) && json_dumpb(memory, NULL, 0, JSON_COMPACT) <= MEMORY_MAX_BYTES)
         changed.memory = memory;
+
+    /* The operator has changed the interval at the primary. */
+    uint64_t every_s = json_count(rq->body, "wanted_every_s");
+    if (every_s >= MIRROR_EVERY_MIN_S && every_s <= MIRROR_EVERY_MAX_S) {
+        changed.every_s = every_s;
+        s->due_ns = min_u64(s->due_ns, s->began_ns + mirror_every_s(m, &changed) * NS_PER_S);
+    }
+
     if (*json_text(rq->body, "difference"))
         events_add(m->reactor, rq->catalog,
                    &(struct event){.severity = "warning",
@@ -571,9 +579,10 @@ static void take_snapshots(struct api_request *rq, const struct mirror_record *r
     snapshots_take_together(rq, volumes, n, title, MIRROR_OWNER_ROUND, check_site_snapshot);
 }
 
-/* A round counts only if it covers all volumes that this site has offered. */
-static void take_site_report(struct api_request *rq, const struct mirror_record *record,
-                             struct mirror_state *s)
+/* A round counts only if it covers all volumes that this site has offered. Returns the
+ * interval that the other site should take over, or 0. */
+static uint64_t take_site_report(struct api_request *rq, const struct mirror_record *record,
+                                 struct mirror_state *s)
 {
     struct why error;
     const char *name;
@@ -582,7 +591,7 @@ static void take_site_report(struct api_request *rq, const struct mirror_record 
 
     /* A secondary records its own rounds, so it ignores the reports of the other site. */
     if (volumes.n == 0 || (volumes.roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(COMPLETE))))
-        return;
+        return 0;
 
     why_set(&error, "%s", json_text(rq->body, "error"));
     json_object_foreach(record->volumes, name, id)
@@ -597,11 +606,18 @@ static void take_site_report(struct api_request *rq, const struct mirror_record 
     struct mirror_record changed = *record;
     changed.peer_error = kept.text;
     changed.peer_every_s = min_u64(json_count(rq->body, "every_s"), MIRROR_EVERY_MAX_S);
+
+    /* The secondary has taken the interval over, or its own operator has chosen another one. */
+    bool has_changed = record->peer_every_s && changed.peer_every_s != record->peer_every_s;
+    if (has_changed || changed.peer_every_s == record->wanted_every_s)
+        changed.wanted_every_s = 0;
+
     if (!error.text[0])
         note_round(s, rq, &changed);
     else
         mirror_count_failure(&changed);
     mirror_update(rq->manager, &changed);
+    return changed.wanted_every_s;
 }
 
 /* Y7: from now on, this site cannot take its demotion back without the other one. */
@@ -673,8 +689,8 @@ static void take_mirror_step(struct api_request *rq, enum site_step step,
         mirror_step_list(rq, record);
         break;
     case SITE_REPORT:
-        take_site_report(rq, record, s);
-        api_reply(rq, 200, json_object());
+        api_reply(rq, 200,
+                  json_pack("{sI}", "wanted_every_s", (json_int_t)take_site_report(rq, record, s)));
         break;
     case SITE_HAND_OVER:
         hand_over(rq, record);

@@ -446,8 +446,12 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
         s->changed.erasure = json_text_or(rq->body, "erasure", NULL);
     }
     s->changed.disk_class = json_text_or(rq->body, "class", s->record.disk_class);
-    if (json_object_get(rq->body, "every_seconds"))
+    if (json_object_get(rq->body, "every_seconds")) {
+        /* The secondary starts the rounds, so a primary must pass a change on to it. */
+        bool is_passed_on = *old_site && s->volumes.roles == ROLE_BIT(PRIMARY);
         s->changed.every_s = json_count(rq->body, "every_seconds");
+        s->changed.wanted_every_s = is_passed_on ? s->changed.every_s : 0;
+    }
 
     json_object_foreach(s->listed.volumes, name, id)
         if (!json_object_get(s->record.volumes, name))

@@ -258,6 +258,6 @@ int run_report_round(struct run *r, const uint64_t synced_ms[2], struct why *why
 
     /* The report to the other site only updates its lag, so a failure does not fail the round. */
     json_put_count(body, "synced_ms", synced_ms[THERE]);
-    run_post(r, THERE, "report", json_copy(body), &ignored);
+    r->peer_answer = run_post(r, THERE, "report", json_copy(body), &ignored);
     return 0;
 }

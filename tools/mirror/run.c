@@ -22,9 +22,10 @@ static int report_end(struct run *r, int err, struct why *why)
         err && run_count_role(r, HERE, MIRROR_PRIMARY) == 0 && !*json_text(r->record, "order");
     if (has_failed_round && r->listing[THERE]) {
         json_put_count(body, "every_s", json_count(r->listing[HERE], "every_s"));
-        run_post(r, THERE, "report", json_copy(body), &report_failure);
+        r->peer_answer = run_post(r, THERE, "report", json_copy(body), &report_failure);
     }
 
+    json_put_count(body, "wanted_every_s", json_count(r->peer_answer, "wanted_every_s"));
     if (r->record)
         json_object_set(body, "memory", r->memory);
     if (r->volume->at[THERE]) {

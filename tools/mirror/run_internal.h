@@ -47,6 +47,7 @@ struct run {
     json_t *record; /* Of the mirror (manager/catalog/mirror_record.h). */
     json_t *names;  /* An array of the names of the volumes that take part. */
     json_t *memory;
+    json_t *peer_answer; /* To this run's report, or NULL. */
     unsigned n;
     struct run_volume volume[MIRROR_VOLUMES_MAX];
     const char *newest;     /* The id of the newest snapshot that all local volumes have, or "". */

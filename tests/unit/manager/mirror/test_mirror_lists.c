@@ -33,6 +33,31 @@ static bool history_goes_on(const char *volume, int64_t hours)
     return !json_text_is(after, "id", json_text(before, "id"));
 }
 
+static void expect_interval(uint64_t every_s)
+{
+    for (unsigned site = A; site <= B; site++)
+        assert_int_equal(json_count(mirror_at(site), "every_seconds"), every_s);
+}
+
+TEST(the_interval_can_be_changed_at_both_sites)
+{
+    assert_null(refusal_of(A, "POST /v1/mirrors {" LIST ",'to':'b','every_seconds':20}"));
+    must_run_at(B);
+    expect_interval(20);
+    must_run_at(B);
+
+    assert_null(refusal_of(A, "POST /v1/mirrors {" LIST ",'to':'b','every_seconds':10}"));
+    must_run_at(B);
+    must_run_at(B);
+    expect_interval(10);
+
+    /* A later change at the secondary replaces one that it has not taken over yet. */
+    assert_null(refusal_of(A, "POST /v1/mirrors {" LIST ",'to':'b','every_seconds':30}"));
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'from':'a','every_seconds':7}"));
+    must_run_at(B);
+    expect_interval(7);
+}
+
 TEST(the_options_and_the_history_follow_a_shorter_list)
 {
     assert_true(history_goes_on("db", 1));
