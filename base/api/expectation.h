@@ -5,6 +5,7 @@
 #define QBD_BASE_API_EXPECTATION_H
 
 #include "base/util/json.h"
+#include "base/util/units.h"
 #include "base/util/why.h"
 
 /* These members count what a change destroys or moves, so a lower number is no conflict. */
@@ -13,11 +14,38 @@ static inline bool expectation_is_limit(const char *key)
     return !strcmp(key, "snapshots") || !strcmp(key, "clones") || !strcmp(key, "volumes");
 }
 
-static inline struct why expectation_text(const json_t *value)
+/* Returns "" for a list or an object, which a message cannot show in a few words. */
+static inline struct why expectation_text(const char *key, const json_t *value)
 {
     struct why shown = {""};
-    json_dumpb(value, shown.text, 100, JSON_ENCODE_ANY | JSON_COMPACT);
+    if (json_is_integer(value) && strstr(key, "_bytes"))
+        why_set(&shown, "%s", units_size((uint64_t)json_integer_value(value)).s);
+    else if (json_is_number(value))
+        why_set(&shown, "%.15g", json_number_value(value));
+    else if (json_is_boolean(value))
+        why_set(&shown, "%s", json_is_true(value) ? "yes" : "no");
+    else if (json_is_string(value) || json_is_null(value))
+        why_set(&shown, "%.100s", json_string_length(value) ? json_string_value(value) : "none");
     return shown;
+}
+
+/* Explains in words that a member has changed, and returns -1. */
+static inline int expectation_fail(const char *key, const json_t *old, const json_t *now,
+                                   struct why *why)
+{
+    struct why noun, values = {""};
+    struct why before = expectation_text(key, old), after = expectation_text(key, now);
+
+    const char *unit = strstr(key, "_bytes");
+    why_set(&noun, "%.*s", unit ? (int)(unit - key) : 40, key);
+    for (char *c = noun.text; (c = strchr(c, '_'));)
+        *c = ' ';
+
+    /* Two rounded sizes may look equal. */
+    if (*before.text && *after.text && strcmp(before.text, after.text) != 0)
+        why_set(&values, ": now %s instead of %s", after.text, before.text);
+    return why_set(why, "it has changed meanwhile (%s%s); check it, and then try again", noun.text,
+                   values.text);
 }
 
 /* Returns 0 if `present` has all members of `expected`, or -1. A missing member equals null. */
@@ -32,10 +60,7 @@ static inline int expectation_check(json_t *expected, const json_t *present, str
         bool is_lower = expectation_is_limit(key) && json_is_integer(now) &&
                         json_integer_value(now) < json_integer_value(old);
         if (!is_lower && !json_equal(old, now))
-            return why_set(why,
-                           "it has changed meanwhile: '%.40s' is now %.100s instead of %.100s; "
-                           "check it, and then try again",
-                           key, expectation_text(now).text, expectation_text(old).text);
+            return expectation_fail(key, old, now, why);
     }
 
     return 0;

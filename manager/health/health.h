@@ -145,6 +145,7 @@ struct volume_selection {
     bool resyncing;
     bool hidden; /* Also selects the deleted volumes that still exist. */
     bool trash;  /* Selects only the volumes in the trash. */
+    bool without_trash;
     bool detailed;
     const char *sort;       /* NULL, or see health_can_sort(). A leading "-" reverses the order. */
     uint64_t offset, limit; /* The part of the list to return. */

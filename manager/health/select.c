@@ -97,6 +97,7 @@ static bool matches_group(const struct health_input *in, const struct volume_sel
 
     bool is_left_out =
         s->trash ? !label_is_in_trash(label) : !s->hidden && (label->flags & LABEL_HIDDEN);
+    is_left_out |= s->without_trash && label_is_in_trash(label);
     if (is_left_out || !health_is_volume(in, g))
         return false;
 

@@ -36,14 +36,26 @@ static bool unescape(char *text)
     return is_printable(text, MHD_http_unescape(text));
 }
 
+/* Only a search may have any UTF-8, because it is the one parameter that names nothing. */
+static json_t *decode_value(const char *key, char *value)
+{
+    size_t len = MHD_http_unescape(value);
+    bool is_valid = strcmp(key, "search") == 0 ? len == strlen(value) : is_printable(value, len);
+    return is_valid ? json_string(value) : NULL;
+}
+
 static bool parse_query(char *text, json_t *query)
 {
     for (char *value; (value = strsep(&text, "&"));) {
         char *key = strsep(&value, "=");
-        if (!unescape(key) || (value && !unescape(value)) || json_object_get(query, key))
+        if (!unescape(key) || json_object_get(query, key))
+            return false;
+
+        json_auto_t *decoded = value ? decode_value(key, value) : json_string("");
+        if (!decoded)
             return false;
         if (key[0])
-            json_object_set_new(query, key, json_string(value ? value : ""));
+            json_object_set(query, key, decoded);
     }
     return true;
 }

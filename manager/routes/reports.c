@@ -73,6 +73,7 @@ static json_t *render_all_volumes(struct api_request *rq, const struct overview 
                                  .resyncing = request_has_flag(rq, "resyncing"),
                                  .hidden = request_has_flag(rq, "hidden"),
                                  .trash = request_has_flag(rq, "trash"),
+                                 .without_trash = json_text_is(rq->query, "trash", "false"),
                                  .detailed = request_has_flag(rq, "detailed"),
                                  .sort = json_text(rq->query, "sort"),
                                  .limit = UINT32_MAX};

@@ -96,6 +96,9 @@ def malformed(api):
         api.expect(400, "POST", "/v1/tokens", body, "invalid")
     for path in "/v1/hosts/a%00b", "/v1/%ff", "/v1/volumes?name=a&name=b", "v1":
         api.expect(400, "GET", path)
+    require(api.expect(200, "GET", "/v1/volumes?search=gr%C3%B6%C3%9Fe") == [], "a volume matches")
+    for query in "search=%ff", "search=a%00b", "name=%C3%B6":
+        api.expect(400, "GET", f"/v1/volumes?{query}")
     api.expect(404, "GET", "/v1/../../etc/passwd")
     api.expect(405, "PUT", "/v1/status")
     api.expect(414, "GET", "/" + "x" * 2000)
