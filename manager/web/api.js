@@ -8,9 +8,24 @@ const CHANGE_TIMEOUT_MS = 120000;
 export class ApiError extends Error {
     constructor(status, code, message, details = {}) {
         super(message);
-        const { outage_since: outageSince, reductions, accept } = details;
-        Object.assign(this, { status, code, outageSince, reductions, accept });
+        const { outage_since: outageSince, reductions, accept, remedies } = details;
+        const { unknown_parameter: unknownParameter, requestKey } = details;
+        Object.assign(this, { status, code, outageSince, reductions, accept, remedies });
+        Object.assign(this, { unknownParameter, requestKey });
     }
+}
+
+/* Returns true if further requests would fail too, until a manager leads again. */
+export function lacksManager(error) {
+    return error.status === 0 || error.code === "no_leader";
+}
+
+let sessionRequests = new AbortController();
+
+/* Aborts all requests, so that the next user sees none of their answers. */
+export function abortRequests() {
+    sessionRequests.abort();
+    sessionRequests = new AbortController();
 }
 
 let onSessionEnd = () => {};
@@ -19,9 +34,19 @@ export function whenSessionEnds(handler) {
     onSessionEnd = handler;
 }
 
-/* A template tag that encodes its values, as in path`/v1/hosts/${name}`. */
+const isAscii = (text) => /^[ -~]*$/.test(text);
+
+/* A template tag that encodes its values, as in path`/v1/hosts/${name}`. The manager would refuse
+ * other characters with an error about the URL, which the user has not typed. */
 export function path(parts, ...values) {
+    const invalid = values.find((value) => !isAscii(value));
+    if (invalid)
+        throw new Error(`"${invalid}" is not a valid name. Use only ASCII characters.`);
     return String.raw({ raw: parts }, ...values.map(encodeURIComponent));
+}
+
+export function withParameter(url, parameter) {
+    return url + (url.includes("?") ? "&" : "?") + parameter;
 }
 
 /* Returns "?a=1&b=2" without the empty parameters, or "" if none is left. */
@@ -44,7 +69,9 @@ async function send(method, url, body, signal) {
             body: body && JSON.stringify(body),
             headers: body && { "Content-Type": "application/json" },
             cache: "no-store",
-            signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+            /* A page that closes still cancels its listings. */
+            keepalive: method === "DELETE",
+            signal: AbortSignal.any([signal, timeout, sessionRequests.signal].filter(Boolean)),
         });
         return [response, await response.text()];
     } catch {
@@ -60,8 +87,29 @@ function parse(text) {
     }
 }
 
+const addedFlags = new Set();
+
+/* While `work` runs, it sends some refused requests with a flag such as "force". Each repetition is
+ * { requestKey, flag }, with the key of the ApiError. A request that differs gets no flag. */
+export async function withFlags(repetitions, work) {
+    repetitions.forEach((one) => addedFlags.add(one));
+    try {
+        return await work();
+    } finally {
+        repetitions.forEach((one) => addedFlags.delete(one));
+    }
+}
+
 /* Returns { status, headers, body }, or throws an ApiError. The optional signal aborts. */
 export async function request(method, url, body, signal) {
+    const requestKey = JSON.stringify([method, url.replace(/[?&]accept=[^&]*/, ""), body]);
+    for (const { flag } of [...addedFlags].filter((one) => one.requestKey === requestKey)) {
+        if (method === "DELETE")
+            url = withParameter(url, `${flag}=true`);
+        else
+            body = { ...body, [flag]: true };
+    }
+
     const [response, text] = await send(method, url, body, signal);
     const reply = { status: response.status, headers: response.headers, body: parse(text) };
     if (response.ok && (reply.body || method !== "GET"))
@@ -75,8 +123,9 @@ export async function request(method, url, body, signal) {
     if (!error && [502, 503, 504].includes(reply.status))
         throw noAnswer(method, url);
     throw new ApiError(reply.status, error?.code ?? "unknown",
-        error?.message ?? `The reply with status ${reply.status} is not one of the qbd API.`,
-        error);
+        error?.neutral ?? error?.message ??
+            `The reply with status ${reply.status} is not one of the qbd API.`,
+        { ...error, requestKey });
 }
 
 export async function get(url, signal) {
@@ -86,6 +135,9 @@ export async function get(url, signal) {
 /* Returns the id of the volume with this name or id, or null. A name may consist of digits, so an
  * id has priority only if that volume exists. A deleted volume keeps its id, for its events. */
 export async function findVolumeId(idOrName, signal) {
+    if (!isAscii(idOrName))
+        return null;
+
     const [named] = await get(path`/v1/volumes?poll=false&name=${idOrName}`, signal);
     if (!/^\d+$/.test(idOrName))
         return named?.id ?? null;
@@ -110,7 +162,7 @@ async function readAgain(subject, shown) {
 
     for (const [key, value] of Object.entries(shown))
         if (key in present && JSON.stringify(present[key]) !== JSON.stringify(value))
-            throw new ApiError(412, "changed", `The value of '${key}' has changed meanwhile.`);
+            throw new ApiError(412, "changed", "It has changed meanwhile. Check it again.");
 }
 
 /* Like request(), but fails with the code "changed" unless the object at the URL `subject` still
@@ -120,10 +172,9 @@ export async function requestIf(subject, shown, method, url, body, sender = requ
     /* The parameter has only printable ASCII, because JSON can escape all other characters. */
     const ascii = JSON.stringify(shown).replace(/[^ -~]/g,
         (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
-    const condition = (url.includes("?") ? "&" : "?") + path`expect=${ascii}`;
 
     try {
-        return await sender(method, url + condition, body);
+        return await sender(method, withParameter(url, path`expect=${ascii}`), body);
     } catch (error) {
         if (error.status !== 414)
             throw error;

@@ -3,9 +3,9 @@
  *
  * The fragment of the address selects a screen. A screen's open function starts its sources and
  * returns { title(), describe() }. Each answer from the manager draws the whole page again. */
-import { get, request, whenSessionEnds } from "./api.js";
+import { abortRequests, get, request, whenSessionEnds } from "./api.js";
 import { openBackups, openSchedules } from "./backups.js";
-import { closeDialogs, toast } from "./dialog.js";
+import { closeDialogs, closeToasts, toast } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { openEvents } from "./events.js";
 import * as format from "./format.js";
@@ -17,7 +17,7 @@ import { openLogin } from "./login.js";
 import { openMirrors } from "./mirrors.js";
 import { openOverview } from "./overview.js";
 import { badge, empty, foldProblems, heading, loading } from "./parts.js";
-import { notice, outageSince, prose } from "./parts.js";
+import { muted, notice, outageSince, prose } from "./parts.js";
 import { openSettings } from "./settings.js";
 import { Source, drawWith, redraw, state, stopSources } from "./state.js";
 import { openTrash } from "./trash.js";
@@ -90,8 +90,10 @@ function beginSession(session) {
 
 function endSession(reason) {
     closeDialogs();
+    closeToasts();
     stopSources();
-    Object.assign(state, { session: null, status: null });
+    abortRequests();
+    Object.assign(state, { session: null, status: null, place: null });
     screen = openLogin(reason, beginSession);
     draw();
     root.querySelector("input").focus();
@@ -104,6 +106,9 @@ async function logOut() {
         if (error.status !== 401)
             return toast("error", `You are still logged in: ${error.message}`);
     }
+
+    /* The address may have a search, or the name of a volume. */
+    history.replaceState(null, "", "/");
     endSession(null);
 }
 
@@ -138,17 +143,12 @@ function topBar() {
         h("button.small", { type: "button", onclick: logOut }, "Log out")));
 }
 
-/* The addresses are in the storage network, so only a browser that already uses it gets the links.
- */
+/* A page that was opened by a host name cannot tell which manager serves it, so it lists all. */
 function otherManagerLinks() {
-    const managers = state.session.managers ?? [];
-    const isOwn = ({ url }) => url === `${location.origin}/`;
-    if (!managers.some(isOwn))
-        return [];
-
-    const others = managers.filter((manager) => /^https?:/.test(manager.url) && !isOwn(manager));
-    return others.map(({ name, url }) =>
-        h("a.button.small", { href: url + location.hash }, `Try ${name}`));
+    const isOther = ({ url }) => /^https?:/.test(url) && url !== `${location.origin}/`;
+    return (state.session.managers ?? []).filter(isOther).map(({ name, url }) =>
+        h("a.button.small", { href: url + location.hash }, `Try ${name}`,
+            muted(new URL(url).host)));
 }
 
 function staleBanner() {

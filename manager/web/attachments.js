@@ -75,10 +75,10 @@ function endLock({ id, name, writer }) {
             h("strong", "They lose the data that they have not yet written to the volume."),
             " That machine cannot write again until you allow it."),
         async submit() {
-            const reply = await requestIf(path`/v1/volumes/${id}`, { name, writer }, "DELETE",
+            const { body } = await requestIf(path`/v1/volumes/${id}`, { name, writer }, "DELETE",
                 path`/v1/volumes/${id}/attachment` + query({ force: true }));
             return `The lock has ended. To let ${writer} write again, run ` +
-                `qbd volume allow ${name} ${reply.barred_client}.`;
+                `\`qbd volume allow ${name} ${body.barred_client}\`.`;
         },
     });
 }

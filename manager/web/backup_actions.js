@@ -1,20 +1,33 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The dialogs that make and restore backups, and change schedules.
  *
- * A place is { target, key_file }. The browser remembers the last one, as the default. */
+ * A place is { target, key_file }. The session remembers the last one, as the default. */
 import { get, path, pick, request, requestIf } from "./api.js";
-import { ask, choice, field, optionalField } from "./dialog.js";
+import { ask, checkbox, choice, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
+import { awaitSuccess, newestFirst } from "./jobs.js";
 import { splitClients } from "./properties.js";
 import { requestReducing } from "./reductions.js";
+import { state } from "./state.js";
 import { NAME_HINT, clientsField, templateField } from "./volume_actions.js";
 import { listTemplates, parseRedundancy, restoredReplicasField } from "./volume_actions.js";
 
-const JOB_POLL_MS = 300;
+/* Returns the places that the cluster has used, the most likely one first. A job that has failed
+ * may have had the wrong key. */
+export function knownPlaces(jobs, schedules) {
+    const ordered = jobs.filter((job) => !job.scheduled && !job.error).sort(newestFirst)
+        .map((job) => job.request).filter(({ action }) => action !== "list");
+    return [state.place, ...ordered, ...schedules.filter((schedule) => schedule.last_backup)]
+        .filter((place) => place?.target)
+        .map(({ target, key_file: keyFile }) => ({ target, key_file: keyFile || undefined }));
+}
 
-export function lastPlace() {
-    return JSON.parse(localStorage.getItem("place")) ?? {};
+/* Returns the place that a dialog proposes. With a target, it finds the key file for that. */
+async function proposePlace(target) {
+    const all = knownPlaces(...await Promise.all([get("/v1/backup-jobs"), get("/v1/schedules")]));
+    const matches = all.filter((place) => place.target.replace(/\/+$/, "") === target);
+    return target ? matches.find((place) => place.key_file) ?? { target } : all[0] ?? {};
 }
 
 /* A pasted path often ends with a space. One that the form has proposed stays as it is, because an
@@ -25,10 +38,9 @@ function placeOf(values, proposed) {
     return { target: read("target"), key_file: read("key_file") };
 }
 
-function remember(values, proposed) {
-    const place = placeOf(values, proposed);
-    localStorage.setItem("place", JSON.stringify(place));
-    return place;
+function showBackups(place) {
+    state.place = place;
+    location.hash = "#/backups";
 }
 
 function placeFields({ target, key_file: keyFile }, required) {
@@ -41,8 +53,8 @@ function placeFields({ target, key_file: keyFile }, required) {
 }
 
 function encryptionField() {
-    return h("label", h("input", { type: "checkbox", name: "no_encryption" }),
-        " No encryption. A new target in S3 needs this choice or a key file.");
+    return checkbox("No encryption. A new target in S3 needs this choice or a key file.",
+        "no_encryption");
 }
 
 const encryptionOf = (values) => values.no_encryption && { no_encryption: true };
@@ -51,26 +63,29 @@ async function startJob(body) {
     return (await request("POST", "/v1/backup-jobs", body)).body;
 }
 
+/* A listing that nothing waits for is canceled, because it may hang and delay later ones. */
 export async function listBackups(place, signal) {
-    let job = await startJob({ action: "list", ...place });
-    while (!job.ended_at) {
-        await new Promise((resolve) => setTimeout(resolve, JOB_POLL_MS));
-        job = await get(path`/v1/backup-jobs/${job.id}`, signal);
+    const { id } = await startJob({ action: "list", ...place });
+    const url = path`/v1/backup-jobs/${id}`;
+    const cancel = () => request("DELETE", url).catch(() => null);
+
+    addEventListener("pagehide", cancel);
+    try {
+        return (await awaitSuccess(url, undefined, signal)).result;
+    } finally {
+        removeEventListener("pagehide", cancel);
+        if (signal.aborted && state.session)
+            cancel();
     }
-    if (job.error)
-        throw new Error(job.error);
-    return job.result;
 }
 
-export function chooseTarget(place = lastPlace()) {
+export function chooseTarget(target) {
     ask({
         title: "Open a target",
         confirm: "Open",
-        body: () => placeFields(place, true),
-        submit(values) {
-            location.hash = "#/backups";
-            return `The backups in ${remember(values, place).target} are being listed.`;
-        },
+        prepare: () => proposePlace(target),
+        body: (proposed) => placeFields(proposed, true),
+        submit: (values, proposed) => showBackups(placeOf(values, proposed)),
     });
 }
 
@@ -79,19 +94,23 @@ export function backUp(backup) {
     ask({
         title: `Back up ${backup}`,
         confirm: "Back up",
-        body: () => [
+        prepare: proposePlace,
+        body: (proposed) => [
             h("p", "The volume stays in use. Only the data that the target lacks is copied."),
-            placeFields(lastPlace(), true),
+            placeFields(proposed, true),
             encryptionField(),
         ],
-        async submit(values) {
-            const place = remember(values, lastPlace());
+        async submit(values, proposed) {
+            const place = placeOf(values, proposed);
             await startJob({ action: "create", backup, ...place, ...encryptionOf(values) });
-            location.hash = "#/backups";
+            showBackups(place);
             return `The backup of ${backup} has begun.`;
         },
     });
 }
+
+const referenceOf = ({ id, volume_id: volumeId, sharesId }) =>
+    (sharesId ? `${volumeId}@${id}` : id);
 
 export function restore(backup) {
     ask({
@@ -115,24 +134,39 @@ export function restore(backup) {
             await startJob({
                 action: "restore", name, ...parseRedundancy(replicas),
                 schedule: schedule || undefined,
-                backup: backup.sharesId ? `${backup.volume_id}@${backup.id}` : backup.id,
-                clients: splitClients(clients), ...remember(backup.place, backup.place),
+                backup: referenceOf(backup), clients: splitClients(clients), ...backup.place,
                 ...space === "all" && { force: true },
             });
-            location.hash = "#/backups";
+            showBackups(backup.place);
             return `The restore to ${name} has begun.`;
         },
     });
 }
 
-export function cancelJob(job) {
+export function verifyTarget(place) {
     ask({
-        title: "Stop the job",
-        confirm: "Stop job",
-        body: () => h("p", "A repeated job continues with the data that this one has copied."),
+        title: "Verify the backups",
+        confirm: "Verify",
+        body: () => h("p", "This reads and checks all data in ", h("code", place.target), "."),
         async submit() {
-            await request("DELETE", path`/v1/backup-jobs/${job.id}`);
-            return "The job was stopped.";
+            await startJob({ action: "verify", ...place });
+            return "The verification has begun.";
+        },
+    });
+}
+
+export function deleteBackup(backup) {
+    ask({
+        title: `Delete the backup ${backup.name}`,
+        confirm: "Delete backup",
+        isDestructive: true,
+        body: () => h("p", h("strong", "This cannot be undone."), " The other backups in ",
+            h("code", backup.place.target), " stay complete."),
+        async submit(values, prepared, report) {
+            const { id } =
+                await startJob({ action: "prune", backup: referenceOf(backup), ...backup.place });
+            await awaitSuccess(path`/v1/backup-jobs/${id}`, report);
+            return `The backup ${backup.name} was deleted.`;
         },
     });
 }
@@ -176,6 +210,7 @@ export function setSchedule(volume, old, list) {
         confirm: "Save",
         prepare: () => get(path`/v1/schedules?volume_id=${volume.id}`),
         body: () => [
+            list && h("p", `It covers ${list.map(({ name }) => name).join(", ")} at one instant.`),
             old?.template && h("p", "After this change, it no longer follows its template."),
             scheduleFields(old ?? USUAL, !old),
         ],

@@ -1,25 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The card with a volume's schedules and their backups, and the screens of all of them. */
 import { get, path } from "./api.js";
-import { cancelJob, chooseTarget, deleteSchedule, lastPlace } from "./backup_actions.js";
-import { deleteTemplate, followTemplate, setTemplate } from "./backup_actions.js";
-import { listBackups, restore, setSchedule } from "./backup_actions.js";
+import { chooseTarget, deleteBackup, deleteSchedule, deleteTemplate } from "./backup_actions.js";
+import { followTemplate, knownPlaces, listBackups, restore } from "./backup_actions.js";
+import { setSchedule, setTemplate, verifyTarget } from "./backup_actions.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { action, badge, card, empty, fill, list, muted } from "./parts.js";
-import { notice, prose, protectionHeading, show, time, volumeLink } from "./parts.js";
-import { Source, mayChange } from "./state.js";
+import { JOB_COLUMNS, newestFirst } from "./jobs.js";
+import { action, badge, card, empty, list, listCard, muted, notice, prose } from "./parts.js";
+import { protectionHeading, rowAction, show, time, volumeLink } from "./parts.js";
+import { Source, mayChange, state } from "./state.js";
 
 const BACKUPS_SHOWN = 5;
+const LISTING_PAUSE_MS = 2000;
+const LISTING_MAX_AGE_MS = format.MINUTE_MS;
 
 function name(backup) {
     const state = backup.archived ? "archived" : "damaged";
     return [backup.name ?? backup.id, backup.damage && [" ", badge(state),
         h("p.remark", backup.damage)]];
-}
-
-function quietAction(label, onclick, subject) {
-    return action(label, onclick, { kind: "small quiet", subject });
 }
 
 const COLUMNS = [
@@ -29,33 +28,72 @@ const COLUMNS = [
     { title: "Taken", kind: "number", sort: "created_at",
         cell: (b) => b.created_at && time(b.created_at) },
     { title: "Actions", kind: "buttons",
-        cell: (b) => (!b.damage || b.archived) && b.name &&
-            quietAction("Restore", () => restore(b), b.name) },
+        cell: (b) => b.name && [
+            (!b.damage || b.archived) && rowAction("Restore", () => restore(b), b.name),
+            rowAction("Delete", () => deleteBackup(b), b.name),
+        ] },
 ];
 
 /* The backups of several volumes at one instant share their id. */
-function backupTable(backups, place) {
+function backupTable(backups, { target, key_file: keyFile, volumes }) {
+    const place = { target, key_file: keyFile || undefined };
     const counts = new Map();
     backups.forEach(({ id }) => counts.set(id, (counts.get(id) ?? 0) + 1));
-    const rows = backups.map((b) =>
-        ({ ...b, place, sharesId: !!place.volumes || counts.get(b.id) > 1 }));
+    const rows = backups.map((b) => ({ ...b, place, sharesId: !!volumes || counts.get(b.id) > 1 }));
     return list(COLUMNS, rows.reverse(), (b) => `${b.volume_id} ${b.id}`);
 }
 
-/* Reading a target is slow and may cost money, so it happens only when a schedule reports a new
- * backup. The value is an array of { schedule, listing }, and a listing is a source or null. */
+/* The backups in a target. Reading them is slow and may cost money, so follow() reads them again
+ * only if the cluster has worked on the target, or if a command may have done so meanwhile. */
+class Listing extends Source {
+    #version;
+    #listedAt = Date.now();
+
+    constructor(load, version) {
+        super(load);
+        this.#version = version;
+    }
+
+    /* A listing in progress is never interrupted, or that of a busy target might never end. */
+    follow(version) {
+        const pauseMs = version === this.#version ? LISTING_MAX_AGE_MS : LISTING_PAUSE_MS;
+        if (this.isLoading || Date.now() - Math.max(this.#listedAt, this.answeredAt) < pauseMs)
+            return this;
+
+        this.#version = version;
+        this.#listedAt = Date.now();
+        this.refresh();
+        return this;
+    }
+}
+
+/* Returns a text that changes with each backup and each prune. A schedule's prune follows its
+ * backup at once, so it has either ended or is among the jobs, if those were read later. */
+function versionOf(target, schedules, jobs) {
+    const writes = ({ request: r }) =>
+        r.target === target && ["create", "prune"].includes(r.action);
+    return JSON.stringify([schedules.filter((s) => s.target === target).map((s) => s.last_backup),
+        jobs.filter(writes).map((job) => [job.id, job.ended_at])]);
+}
+
+/* The value is an array of { schedule, listing }, and a listing is a source or null. */
 export function watchBackups(id) {
     let watched = [];
-    function watch(schedule) {
-        const version = `${schedule.name} ${schedule.target} ${schedule.last_backup}`;
+    function watch(schedule, jobs) {
+        const key = `${schedule.name} ${schedule.target}`;
+        const version = versionOf(schedule.target, [schedule], jobs);
         const url = path`/v1/volumes/${id}/backups?name=${schedule.name}`;
-        const listing = watched.find((old) => old.version === version)?.listing ??
-            (schedule.target && new Source((signal) => get(url, signal)));
-        return { schedule, version, listing };
+        const listing = watched.find((old) => old.key === key)?.listing?.follow(version) ??
+            (schedule.target && new Listing((signal) => get(url, signal), version));
+        return { schedule, key, listing };
     }
 
     return new Source(async (signal) => {
-        const next = (await get(path`/v1/schedules?volume_id=${id}`, signal)).map(watch);
+        const schedules = await get(path`/v1/schedules?volume_id=${id}`, signal);
+        const seesJobs = mayChange() && schedules.some((schedule) => schedule.target);
+        const jobs = seesJobs ? await get("/v1/backup-jobs", signal) : [];
+
+        const next = schedules.map((schedule) => watch(schedule, jobs));
         for (const { listing } of watched)
             if (!next.some((entry) => entry.listing === listing))
                 listing?.stop();
@@ -66,8 +104,8 @@ export function watchBackups(id) {
 
 function scheduleText(schedule, volume) {
     return h("p.lead",
-        h("span.actions", quietAction("Change", () => setSchedule(volume, schedule), schedule.name),
-            quietAction("Delete", () => deleteSchedule(schedule), schedule.name)),
+        h("span.actions", rowAction("Change", () => setSchedule(volume, schedule), schedule.name),
+            rowAction("Delete", () => deleteSchedule(schedule), schedule.name)),
         h("strong", schedule.name), `: a snapshot every ${schedule.every}`,
         schedule.at && ` at ${schedule.at} UTC`, `. The newest ${schedule.keep} are kept, `,
         schedule.target ? [`and ${schedule.keep_backups} as backups in `,
@@ -102,9 +140,8 @@ function lastBackup({ last_backup: backup }) {
         return null;
 
     const { snapshot, created_at: createdAt, target, host } = backup;
-    const place = lastPlace().target === target ? lastPlace() : { target };
     return h("p.lead.last-backup",
-        h("span.actions", quietAction("Open target", () => chooseTarget(place))),
+        h("span.actions", rowAction("Open target", () => chooseTarget(target))),
         h("strong", "Last backup"), `: the snapshot ${snapshot} of `, time(createdAt), ", in ",
         h("code", target), ".", muted(`It was made on the host ${host}.`));
 }
@@ -127,25 +164,15 @@ function scheduleBadge(state) {
     return state === "ok" ? badge("on schedule", "ok") : badge(state, "warning");
 }
 
-function jobText({ request: { action: verb, backup, name: volume, target }, error }) {
-    const text = verb === "restore" ? `Restore to ${volume}`
-        : `${verb === "create" ? "Back up" : format.capitalize(verb)} ${backup ?? ""}`;
-    return [text, h("p.remark", error ?? target)];
+function jobTitle({ action: verb, backup, name: volume }) {
+    return verb === "restore" ? `restore to ${volume}`
+        : `${verb === "create" ? "back up" : verb} ${backup ?? "all backups"}`;
 }
-
-const JOB_COLUMNS = [
-    { title: "Job", kind: "text long", cell: jobText },
-    { title: "State", sort: "state", cell: (job) => badge(job.state) },
-    { title: "Progress", kind: "optional plain",
-        cell: (job) => !job.ended_at && fill(job.done_bytes, job.total_bytes) },
-    { title: "Ordered", kind: "number", sort: "created_at", cell: (job) => time(job.created_at) },
-    { title: "Actions", kind: "buttons",
-        cell: (job) => !job.ended_at && quietAction("Stop", () => cancelJob(job), job.id) },
-];
 
 const SCHEDULE_COLUMNS = [
     { title: "Volume", kind: "text long", sort: "volume",
-        cell: (s) => volumeLink(s.volume_id, s.volumes?.join(", ") ?? s.volume) },
+        cell: (s) => [volumeLink(s.volume_id, s.volumes?.join(", ") ?? s.volume),
+            s.error && h("p.remark", prose(format.sentence(s.error)))] },
     { title: "Schedule", sort: "name", cell: (s) => [s.name, muted(`, every ${s.every}`)] },
     { title: "State", sort: "state", cell: (s) => scheduleBadge(s.state) },
     { title: "Last snapshot", kind: "number optional", sort: "last_snapshot_at",
@@ -164,55 +191,58 @@ const TEMPLATE_COLUMNS = [
     { title: "Used by", kind: "number optional", sort: "volumes",
         cell: (t) => format.plural(t.volumes, "volume") },
     { title: "Actions", kind: "buttons",
-        cell: (t) => [quietAction("Change", () => setTemplate(t), t.name),
-            quietAction("Delete", () => deleteTemplate(t), t.name)] },
+        cell: (t) => [rowAction("Change", () => setTemplate(t), t.name),
+            rowAction("Delete", () => deleteTemplate(t), t.name)] },
 ];
 
-function listCard(title, source, columns, keyOf, none, actions = null) {
-    return card(title, actions,
-        show(source, (all) => (all.length ? list(columns, all, keyOf) : h("p.quiet", none))));
-}
-
 function targetCard({ place, listing }) {
-    return card("In the target", place?.target && h("code", place.target), !listing
+    const aside = listing && h("div.actions", h("code", place.target),
+        action("Refresh", () => listing.refresh(), { kind: "small" }),
+        action("Verify", () => verifyTarget(place), { kind: "small" }));
+    return card("In the target", aside, !listing
         ? empty("backup", "No target is open", "Open a target to restore one of its backups.")
         : show(listing, (all) => (all.length ? backupTable(all, place)
             : h("p.quiet", "The target has no backup."))));
 }
 
-/* Polls the jobs, and keeps `opened` up to date, which is { place, listing, version } for the open
- * target. The target is read again only when it changes, or when a backup has ended. */
-function watchJobs(opened, schedules) {
+/* Keeps `opened` up to date, which is { place, listing, isBackingUp } for the open target. */
+function followTarget(opened, jobs, schedules) {
+    /* The target stays open when another user works on another one. */
+    const place = state.place ?? opened.place ?? knownPlaces(jobs, schedules)[0];
+    if (!place)
+        return;
+
+    const version = versionOf(place.target, schedules, jobs);
+    opened.isBackingUp = jobs.some(({ request: r, ended_at: endedAt }) =>
+        r.action === "create" && r.target === place.target && !endedAt);
+    if (JSON.stringify(place) === JSON.stringify(opened.place))
+        return opened.listing.follow(version);
+
+    /* The first backup creates the target, so a listing may fail while a backup runs. */
+    function load(signal) {
+        const mayBeMissing = opened.isBackingUp && !opened.listing?.value?.length;
+        return listBackups(place, signal).catch((e) => (mayBeMissing ? [] : Promise.reject(e)));
+    }
+
+    opened.listing?.stop();
+    Object.assign(opened, { place, listing: null }).listing = new Listing(load, version);
+}
+
+function watchJobs(opened) {
     return new Source(async (signal) => {
-        const jobs = (await get("/v1/backup-jobs", signal))
-            .filter((job) => job.request.action !== "list" && !(job.scheduled && job.ended_at))
-            .sort((a, b) => b.created_at.localeCompare(a.created_at));
+        const schedules = await get("/v1/schedules", signal);
+        const jobs = await get("/v1/backup-jobs", signal);
+        followTarget(opened, jobs, schedules);
 
-        /* Until the user opens a target, the page shows that of a schedule with a backup. */
-        const usual = schedules.value?.find((schedule) => schedule.target && schedule.last_backup);
-        const place = lastPlace().target ? lastPlace()
-            : { target: usual?.target, key_file: usual?.key_file || undefined };
-
-        const manualBackups = jobs.filter(({ request: { action: verb, target }, scheduled }) =>
-            verb === "create" && target === place.target && !scheduled);
-        const nEnded = manualBackups.filter((job) => job.ended_at).length;
-        const version = JSON.stringify([place, nEnded]);
-        if (place.target && version !== opened.version) {
-            /* The first backup creates the target, so a listing may fail while a backup runs. */
-            const isBackingUp = nEnded < manualBackups.length;
-            const failed = (error) => (isBackingUp ? [] : Promise.reject(error));
-            opened.listing?.stop();
-            opened.listing = new Source((stop) => listBackups(place, stop).catch(failed));
-            Object.assign(opened, { place, version });
-        }
-        return jobs;
-    }, 1000);
+        const isRoutine = (job) => job.request.action === "list" || (job.scheduled && job.ended_at);
+        return jobs.filter((job) => !isRoutine(job)).sort(newestFirst)
+            .map((job) => ({ ...job, title: jobTitle(job.request) }));
+    }, 2000);
 }
 
 export function openBackups() {
     const opened = {};
-    const schedules = new Source(() => get("/v1/schedules"), 5000);
-    const jobs = mayChange() && watchJobs(opened, schedules);
+    const jobs = mayChange() && watchJobs(opened);
     const describe = () => [
         protectionHeading("Backups", "The page of a volume starts its backups.",
             action("Open a target", () => chooseTarget(), { kind: "primary", symbol: "backup" })),

@@ -12,6 +12,7 @@ const FORECAST_MAX_MS = 3 * 365 * format.DAY_MS;
 
 function usage({ capacity, disks }) {
     const { used_bytes: used, capacity_bytes: total, classes } = capacity;
+    const provisioned = capacity.provisioned_bytes;
     const snapshots = Math.min(used, capacity.snapshot_bytes);
     const trash = Math.min(used - snapshots, capacity.trash_bytes);
     const data = used - snapshots - trash;
@@ -30,6 +31,10 @@ function usage({ capacity, disks }) {
         classes.length > 1 && h("ul.legend", classes.map((one) =>
             h("li", h("strong", one.name), one.name === capacity.default_class && muted("default"),
                 format.size(one.available_bytes), muted(leftFor(one))))),
+        h("p.raw", h("strong", "Raw space, with all replicas: "),
+            `${format.size(used)} of ${format.size(total)} used (${format.percent(used, total)})`,
+            disks.up < disks.total && ", on the disks that answer", ".",
+            provisioned > 0 && ` Full volumes would use ${format.size(provisioned)}.`),
         bar(total, [data, "data"], [snapshots, "snapshots"], [trash, "trash"]),
         h("ul.legend",
             entry("write", "Volumes", data),
@@ -37,9 +42,7 @@ function usage({ capacity, disks }) {
             entry("stage-1", "Trash", trash),
             capacity.witness_capacity_bytes > 0 && h("li", muted("Witnesses"),
                 `${format.size(capacity.witness_used_bytes)} of ` +
-                    format.size(capacity.witness_capacity_bytes)),
-            h("li", muted(`${format.percent(used, total)} of ${format.size(total)} raw`,
-                disks.up < disks.total && ", on the disks that answer"))));
+                    format.size(capacity.witness_capacity_bytes))));
 }
 
 function forecast({ samples, growth_bytes_per_day: growth, full_at: fullAt }) {
@@ -51,9 +54,10 @@ function forecast({ samples, growth_bytes_per_day: growth, full_at: fullAt }) {
     const leftMs = Date.parse(fullAt) - Date.parse(samples.at(-1)?.time);
     const isSoon = leftMs < FULL_SOON_MS;
     return h("p.forecast", { class: isSoon && "soon" }, icon(isSoon ? "warning" : "info"),
-        h("span", `Growing by ${format.size(growth)} a day. `, h("strong", leftMs < FORECAST_MAX_MS
-            ? `Full in about ${format.duration(leftMs)}, on ${format.date(fullAt)}.`
-            : "The space lasts for years.")));
+        h("span", `The raw use grows by ${format.size(growth)} a day. `,
+            h("strong", leftMs < FORECAST_MAX_MS
+                ? `Full in about ${format.duration(leftMs)}, on ${format.date(fullAt)}.`
+                : "The space lasts for years.")));
 }
 
 /* The forecast takes at most two thirds of the chart, so that the history stays readable. */
@@ -85,13 +89,12 @@ function trend({ capacity }) {
     const version = `${capacity.samples.at(-1)?.time} ${capacity.full_at}`;
     return h("div.trend", forecast(capacity), capacity.samples.length > 2 && [
         plot("The used space, its forecast and the capacity", version, () => configure(capacity)),
-        h("ul.legend", h("li", swatch("write"), muted("Used, and its forecast (dashed)")),
+        h("ul.legend", h("li", swatch("write"), muted("Raw use, and its forecast (dashed)")),
             h("li", swatch("muted"), muted("Raw capacity"))),
     ]);
 }
 
 export function capacityCard(history) {
-    const provisioned = state.status.value?.capacity.provisioned_bytes;
-    return card("Capacity", provisioned > 0 && `Full volumes would use ${format.size(provisioned)}`,
+    return card("Capacity", null,
         show(state.status, usage), state.status.value && show(history, trend));
 }

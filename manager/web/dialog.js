@@ -1,14 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The dialog that precedes each change, and the message that follows it. */
+import { withFlags } from "./api.js";
 import { h, render } from "./dom.js";
 import { sentence } from "./format.js";
 import { loading, notice, prose } from "./parts.js";
-import { refreshSources } from "./state.js";
+import { remedies } from "./remedies.js";
+import { refreshSources, state } from "./state.js";
 
 const TOAST_MS = 6000;
 
 /* A warning or an error stays until the user closes it. */
 export function toast(tone, text) {
+    /* The end of a session fails the requests of its dialogs. */
+    if (!state.session)
+        return;
+
     const element = document.createElement("div");
     const close = () => element.remove();
     render(element, notice(tone, prose(text),
@@ -39,6 +45,10 @@ export function choice(label, name, chosen, options, hint) {
     hint && h("p.muted", hint));
 }
 
+export function checkbox(label, name) {
+    return h("label.check", h("input", { type: "checkbox", name }), label);
+}
+
 /* Shows the warnings in the body of a reply. */
 export function warn({ warnings = [] }) {
     warnings.forEach((text) => toast("warning", sentence(text)));
@@ -50,6 +60,8 @@ class Dialog {
     isBusy = false;
     prepared = null;
     error = null;
+    progress = null;
+    repetitions = [];
 
     constructor(options) {
         this.options = options;
@@ -73,20 +85,26 @@ class Dialog {
         }
 
         this.draw();
-        const input = this.element.querySelector("input");
+        const input = this.element.querySelector("input:not([type=checkbox])");
         input?.focus();
         input?.select();
     }
 
-    async submit(event) {
-        event.preventDefault();
+    /* `repetitions` are those of withFlags(). */
+    async submit(repetitions) {
         if (this.isBusy)
             return;
-        const values = Object.fromEntries(new FormData(event.target));
-        Object.assign(this, { isBusy: true, error: null }).draw();
+        const { phrase, submit } = this.options;
+        const { typedPhrase, ...values } =
+            Object.fromEntries(new FormData(this.element.querySelector("form")));
+        const report = (progress) => Object.assign(this, { progress }).draw();
+        Object.assign(this, { isBusy: true, error: null, repetitions }).draw();
 
         try {
-            const message = await this.options.submit(values, this.prepared);
+            if (phrase && typedPhrase !== phrase)
+                throw new Error(`That is not "${phrase}". Nothing was changed.`);
+            const message =
+                await withFlags(repetitions, () => submit(values, this.prepared, report));
             if (message)
                 toast("ok", message);
             this.element.close();
@@ -99,22 +117,37 @@ class Dialog {
                 toast("error", `${this.options.title}: ${error.message}`);
         }
 
-        Object.assign(this, { isBusy: false }).draw();
+        Object.assign(this, { isBusy: false, progress: null }).draw();
         refreshSources();
     }
 
+    /* Describes an error with the buttons that remove its cause. */
+    explain(error) {
+        const repeat = (flag) =>
+            this.submit([...this.repetitions, { requestKey: error.requestKey, flag }]);
+        return [prose(error.message), remedies(error.remedies, error.message, repeat)];
+    }
+
     draw() {
-        const { title, body, confirm, isDestructive } = this.options;
+        const { title, body, confirm, isDestructive, phrase } = this.options;
         const submitButton = {
             class: isDestructive ? "destructive" : "primary",
             disabled: !this.isReady,
             "aria-disabled": this.isBusy && "true",
         };
 
-        render(this.element, h("form", { onsubmit: (event) => this.submit(event) },
+        const onsubmit = (event) => {
+            event.preventDefault();
+            this.submit([]);
+        };
+
+        render(this.element, h("form", { onsubmit },
             h("h2", title),
-            this.isReady ? [body(this.prepared)] : !this.error && loading(),
-            this.error && notice("error", prose(this.error.message)),
+            this.isReady ? [body(this.prepared, (error) => this.explain(error))]
+                : !this.error && loading(),
+            this.isReady && phrase && field(`Type "${phrase}" to confirm`, { name: "typedPhrase" }),
+            this.progress && notice("busy", this.progress),
+            this.error && notice("error", this.explain(this.error)),
             h("div.actions",
                 /* A request that was sent cannot be canceled. */
                 h("button", { type: "button", onclick: () => this.element.close() },
@@ -125,12 +158,15 @@ class Dialog {
 
 /* Opens a dialog. The options are:
  *
- *   title, confirm             the heading, and the label of the button that submits
- *   isDestructive              true if the change destroys data
- *   prepare()                  optional; fetches what the user must know before deciding
- *   body(prepared)             describes the text and the fields
- *   submit(values, prepared)   makes the change, and may return a message or throw an error
- *   onClose()                  optional; runs when the dialog has closed for any reason */
+ *   title, confirm            the heading, and the label of the button that submits
+ *   isDestructive             true if the change destroys data
+ *   phrase                    optional; the text that the user must type to confirm
+ *   prepare()                 optional; fetches what the user must know before deciding
+ *   body(prepared, explain)   describes the text and the fields; explain() describes an error
+ *   submit(values, prepared, report)
+ *                             makes the change, and may return a message or throw an error;
+ *                             report() shows the progress
+ *   onClose()                 optional; runs when the dialog has closed for any reason */
 export function ask(options) {
     new Dialog(options).open();
 }
@@ -142,4 +178,8 @@ export function tell(title, ...children) {
 
 export function closeDialogs() {
     document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
+}
+
+export function closeToasts() {
+    document.getElementById("toasts").replaceChildren();
 }

@@ -7,6 +7,8 @@ export const HOUR_MS = 60 * MINUTE_MS;
 export const DAY_MS = 24 * HOUR_MS;
 
 const BLOCK_BYTES = 4096;
+const SIZE_UNITS = { T: 2 ** 40, G: 2 ** 30, M: 2 ** 20, K: 2 ** 10 };
+const TIME_UNITS = { w: 604800, d: 86400, h: 3600, m: 60, s: 1 };
 
 /* Returns the number with about three digits, in the largest of the units that fits. */
 function scaled(value, base, units) {
@@ -92,11 +94,29 @@ export function sentence(text) {
  * because a user who types 500 does not mean bytes. */
 export function parseSize(text) {
     const match = /^(\d+(?:\.\d+)?) *([KMGT])(?:i?B)?$/i.exec(text.trim());
-    const bytes = match && match[1] * 1024 ** ("KMGT".indexOf(match[2].toUpperCase()) + 1);
+    const bytes = match && match[1] * SIZE_UNITS[match[2].toUpperCase()];
     const meansBits = /[KMGT]b/.test(text);
     if (!bytes || meansBits || bytes > Number.MAX_SAFE_INTEGER)
         throw new Error(`"${text}" is not a valid size. Use a number and K, M, G or T, as in 20G.`);
     return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
+}
+
+/* The text of a field must not be rounded, so it has the largest unit that divides the value. */
+function exact(value, units) {
+    const all = Object.entries(units);
+    const [suffix, unit] = all.find(([, one]) => value % one === 0) ?? all.at(-1);
+    return `${value / unit}${suffix}`;
+}
+
+export const exactSize = (bytes) => exact(bytes, SIZE_UNITS);
+export const exactSeconds = (seconds) => exact(seconds, TIME_UNITS);
+
+/* Reads a time such as "5s" or "2h". A number without a unit counts seconds. */
+export function parseSeconds(text) {
+    const match = /^(\d{1,9}) *([smhdw]?)$/.exec(text.trim());
+    if (!match)
+        throw new Error(`"${text}" is not a valid time. Use a number and s, m, h or d, as in 5m.`);
+    return match[1] * TIME_UNITS[match[2] || "s"];
 }
 
 /* The hidden snapshots of a volume exist only for its clones, so the page does not count them. */

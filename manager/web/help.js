@@ -5,6 +5,26 @@ import { h } from "./dom.js";
 import { card, commandList, heading, prose, show } from "./parts.js";
 import { Source } from "./state.js";
 
+/* The work that the page leaves to a command, as [task, command, ...routes].
+ * tests/lint/check_page_routes reads the routes. */
+const NEEDS_SHELL = [
+    ["Add a host. It makes its own key, and sets up its drives and services:",
+        "qbd cluster join TOKEN /dev/DRIVE", "POST /v1/join"],
+    ["Add a disk. Only its host can format the drive:", "qbd disk add /dev/DRIVE"],
+    ["Attach a volume. The device or socket appears on the host that runs the command:",
+        "qbd attach VOLUME", "POST /v1/volumes/{id}/attachment"],
+    ["Import or export an image, which is a file on that host:", "qbd volume import FILE VOLUME",
+        "PUT /v1/volumes/{id}/reservation"],
+    ["Give an NBD client a certificate. Its key is written to a directory:",
+        "qbd client add CLIENT DIR", "POST /v1/clients"],
+    ["Restart the daemons of a host after an upgrade, when it has the turn:", "qbd host restart",
+        "POST /v1/hosts/{name}/restart", "DELETE /v1/hosts/{name}/restart"],
+    ["Renew the certificate of a host at once. Its key stays on that host:", "qbd cluster renew",
+        "POST /v1/certificate"],
+    ["Replace a lost catalog. No user can log in without the catalog:",
+        "qbd cluster rebuild-catalog", "POST /v1/catalog"],
+];
+
 async function loadIndex(signal) {
     const response = await fetch("/docs/README.md", { signal });
     if (!response.ok)
@@ -38,6 +58,8 @@ export function openHelp() {
                 "host. It has no keys, tokens, passwords or volume data."),
             commandList(["Run this as root on each host with a problem. It prints the file's name:",
                 "qbd support-bundle"])),
+        card("Work that needs a shell", null,
+            commandList(...NEEDS_SHELL.map(([task, command]) => [task, command]))),
         h("div.columns",
             card("Guide", null, show(index, (text) => sectionItems(text, "Guide"))),
             card("Reference", documentLink("OpenAPI", "/v1/openapi.json"),

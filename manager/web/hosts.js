@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The screen of hosts, disks and resyncs, with the actions that add, drain and maintain them. */
+/* The screen of hosts, disks and resyncs, with the actions that add, maintain, replace and
+ * remove them. */
+import { tellRemoval } from "./access.js";
 import { get, path, query, pick, request, requestIf } from "./api.js";
-import { ask, choice, field, tell } from "./dialog.js";
+import { ask, checkbox, choice, field, optionalField, tell } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { action, badge, card, commandList, fill, heading, muted } from "./parts.js";
-import { notice, prose, row, show, sorted, table } from "./parts.js";
+import { notice, prose, row, rowAction, show, sorted, table } from "./parts.js";
 import { requestReducing } from "./reductions.js";
 import { resyncsCard, watchResyncs } from "./resyncs.js";
 import { Source, state } from "./state.js";
@@ -58,7 +60,8 @@ function startMaintenance(host) {
             h("p", "The manager will not replace this host's replicas, however long the host is ",
                 "away. Its volumes have less redundancy while it is stopped."),
             notice(check.ok && check.warnings?.length === 0 ? "ok" : "warning",
-                prose(check.message), check.warnings?.map((text) => h("p", prose(text)))),
+                prose(check.neutral ?? check.message),
+                check.warnings?.map((text) => h("p", prose(text)))),
         ],
         async submit(values, { ok }) {
             const url = path`/v1/hosts/${host.name}`;
@@ -112,14 +115,95 @@ function startDrain(disk) {
     });
 }
 
-function stopDrain(disk) {
+function replaceDisk(disk) {
+    const url = path`/v1/disks/${disk.id}/lost`;
+    ask({
+        title: `Replace ${disk.name}`,
+        confirm: "Replace",
+        prepare: async () => (await request("POST", url, { dry_run: true })).body,
+        body: (plan) => [
+            h("p", "This declares the disk lost. ", plan.done ? "It has no replicas. "
+                : `Other disks get its replicas of ${plan.contents} with ` +
+                    `${format.size(plan.left_bytes)}, and the volumes stay in use. `,
+            "Remove the disk when it has no replicas left."),
+            obstacle(plan) && notice("warning", obstacle(plan)),
+            plan.warnings?.map((text) => notice("warning", prose(format.sentence(text)))),
+            commandList([`To add a new drive, run as root on ${disk.host}:`,
+                "qbd disk add /dev/DRIVE"]),
+        ],
+        async submit() {
+            await requestReducing("POST", url, {});
+            return `The disk ${disk.name} is being replaced.`;
+        },
+    });
+}
+
+function useAgain(disk) {
+    const url = path`/v1/disks/${disk.id}`;
     ask({
         title: `Use ${disk.name} again`,
         confirm: "Use again",
-        body: () => h("p", "The disk stops draining, and may get new replicas."),
+        body: () => h("p", "The disk keeps its remaining replicas, and may get new ones."),
         async submit() {
-            await request("DELETE", path`/v1/disks/${disk.id}/drain`);
-            return `The disk ${disk.name} is in service again.`;
+            await (disk.state === "lost" ? request("DELETE", `${url}/lost`)
+                : request("DELETE", `${url}/drain`));
+            return `The disk ${disk.name} is no longer being emptied.`;
+        },
+    });
+}
+
+function removeDisk(disk) {
+    const url = path`/v1/disks/${disk.id}`;
+    ask({
+        title: `Remove ${disk.name}`,
+        confirm: "Remove disk",
+        isDestructive: true,
+        prepare: () => get(`${url}/lost`),
+        body: ({ done, contents }) => [
+            h("p", "The disk leaves the cluster. To release its drive afterward, run ",
+                prose(`\`qbd cluster start\` on ${disk.host}.`)),
+            !done && [
+                notice("warning", `It still has replicas of ${contents}.`),
+                checkbox("Give them up for good, even the last replica of a volume", "force"),
+            ],
+        ],
+        async submit({ force }) {
+            await requestIf(url, pick(disk, "state", "volumes"), "DELETE",
+                url + query({ force: !!force }), undefined, requestReducing);
+            return `The disk ${disk.name} was removed.`;
+        },
+    });
+}
+
+function removeHost({ name, role }) {
+    ask({
+        title: `Remove ${name}`,
+        confirm: "Remove host",
+        isDestructive: true,
+        phrase: name,
+        body: () => [
+            h("p", "The cluster refuses this host from now on, and ends its connections. ",
+                h("strong", "It can join again only under another name."),
+                role !== "client" && " Its disks must be drained or replaced first."),
+            role === "manager" && h("p", prose("To replace its manager, run `qbd host promote` " +
+                "on a storage host that has none.")),
+        ],
+        async submit() {
+            tellRemoval((await request("DELETE", path`/v1/hosts/${name}`)).body);
+            return `The host ${name} was removed. If it runs, run \`qbd cluster stop\` there.`;
+        },
+    });
+}
+
+function setRack({ name, rack }) {
+    ask({
+        title: `Set the rack of ${name}`,
+        confirm: "Save",
+        body: () => optionalField("Rack", { name: "rack", value: rack, placeholder: "None" },
+            "The manager spreads the replicas of a volume over the racks."),
+        async submit(values) {
+            await requestReducing("PATCH", path`/v1/hosts/${name}`, values);
+            return `The rack of ${name} was saved.`;
         },
     });
 }
@@ -163,13 +247,14 @@ function roleOf({ role, disks, witness }) {
         : (witness ? "witness" : "storage") + (role === "manager" ? " and manager" : "");
 }
 
-function hostButton(host) {
-    const options = { kind: "small", subject: host.name };
-    if (host.role === "client")
-        return action("Rights", () => changeRights(host), options);
-    return host.disks > 0 && (host.maintenance
-        ? action("End maintenance", () => endMaintenance(host), options)
-        : action("Maintenance", () => startMaintenance(host), options));
+function hostButtons(host) {
+    const button = (label, open) => rowAction(label, () => open(host), host.name);
+    return [
+        host.role === "client" ? button("Rights", changeRights) : button("Rack", setRack),
+        host.disks > 0 && (host.maintenance ? button("End maintenance", endMaintenance)
+            : button("Maintenance", startMaintenance)),
+        button("Remove", removeHost),
+    ];
 }
 
 function hostCells(host) {
@@ -182,35 +267,47 @@ function hostCells(host) {
         state: [badge(host.state), " ", host.maintenance && badge("maintenance")],
         fill: host.disks > 1 && fill(host.used_bytes, host.capacity_bytes),
         used: host.disks > 1 && used(host),
-        buttons: hostButton(host),
+        buttons: hostButtons(host),
     };
 }
 
-function diskRemark({ error, silent_seconds: silentS, drain }) {
-    if (error)
-        return [`Silent for at least ${format.duration(1000 * silentS)}: `, error];
-    return drain && [
-        `${format.size(drain.left_bytes)} left, for ${drain.contents}. `, obstacle(drain),
+function diskRemark({ state: name, error, silent_seconds: silentS, progress }) {
+    if (progress?.done || name === "drained")
+        return "It has no replicas, and can be removed.";
+    if (progress)
+        return [`${format.size(progress.left_bytes)} left, for ${progress.contents}. `,
+            obstacle(progress)];
+    return error && [`Silent for at least ${format.duration(1000 * silentS)}: `, prose(error)];
+}
+
+/* A disk that works is drained, which never reduces the redundancy. Any other is replaced. */
+function diskButtons(disk) {
+    const button = (label, open) => rowAction(label, () => open(disk), disk.name);
+    const is = (...states) => states.includes(disk.state);
+    const isLeaving = is("draining", "drained", "lost");
+    return !is("removed") && [
+        button("Class", setClass),
+        is("up", "slow", "unreliable") && button("Drain", startDrain),
+        !is("up") && !isLeaving && button("Replace", replaceDisk),
+        isLeaving && button("Use again", useAgain),
+        !is("up", "draining") && button("Remove", removeDisk),
     ];
 }
 
 function diskCells(disk) {
-    const options = { kind: "small quiet", subject: disk.name };
     const remark = diskRemark(disk);
     return {
         name: h("div",
             h("div.entity", icon("disk"), disk.name, disk.class && h("span.tag", disk.class)),
             h("p.remark.drive", disk.directory),
-            h("p.remark.drive", disk.device, disk.serial && ` · serial\u00a0${disk.serial}`)),
-        state: [badge(disk.state), remark && h("p.remark", remark)],
+            h("p.remark.drive", disk.device, disk.serial && ` · serial\u00a0${disk.serial}`),
+            remark && h("p.remark.drive.condition", remark)),
+        state: badge(disk.state),
         fill: fill(disk.used_bytes, disk.capacity_bytes),
         used: used(disk),
         volumes: h("a", { href: `#/volumes${query({ disk: disk.name })}` },
             format.count(disk.volumes)),
-        buttons: [action("Class", () => setClass(disk), options),
-            ["draining", "drained"].includes(disk.state)
-                ? action("Use again", () => stopDrain(disk), options)
-                : disk.state === "up" && action("Drain", () => startDrain(disk), options)],
+        buttons: diskButtons(disk),
     };
 }
 
@@ -235,8 +332,11 @@ function hostTable(cluster) {
 
 async function load() {
     const [hosts, disks] = await Promise.all([get("/v1/hosts"), get("/v1/disks")]);
-    await Promise.all(disks.filter((disk) => disk.state === "draining").map(async (disk) => {
-        disk.drain = await get(path`/v1/disks/${disk.id}/drain`);
+    const isEmptying = (disk) => ["draining", "lost"].includes(disk.state);
+    await Promise.all(disks.filter(isEmptying).map(async (disk) => {
+        const url = path`/v1/disks/${disk.id}/${disk.state === "lost" ? "lost" : "drain"}`;
+        /* The disk may have been removed meanwhile. */
+        disk.progress = await get(url).catch((e) => (e.status === 404 ? null : Promise.reject(e)));
     }));
     return { hosts, disks };
 }

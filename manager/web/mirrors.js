@@ -8,7 +8,7 @@ import { action, badge, card, empty, list, muted } from "./parts.js";
 import { prose, protectionHeading, show } from "./parts.js";
 import { requestReducing } from "./reductions.js";
 import { Source } from "./state.js";
-import { parseRedundancy } from "./volume_actions.js";
+import { NEW_CHOICES, parseRedundancy } from "./volume_actions.js";
 
 const TONES = { ok: "ok", starting: "busy", paused: "busy", behind: "warning",
     two_primaries: "error" };
@@ -18,19 +18,19 @@ const addressField = (value) => optionalField("Addresses", { name: "addresses", 
 const splitAddresses = (text) => text.split(",").map((a) => a.trim()).filter(Boolean);
 
 function changeSite(site) {
+    const oldRate = site.rate_bytes ? format.exactSize(site.rate_bytes) : "";
     ask({
         title: `Change the site ${site.name}`,
         confirm: "Save",
         body: () => [
             addressField(site.has_fixed_addresses ? site.addresses.join(",") : ""),
-            optionalField("Limit per second",
-                { name: "rate", value: site.rate_bytes ? `${site.rate_bytes / 1024}K` : "" },
+            optionalField("Limit per second", { name: "rate", value: oldRate },
                 "For all mirrors that fetch from the site, such as 50M."),
         ],
         async submit({ addresses, rate }) {
             await request("PATCH", path`/v1/sites/${site.name}`, {
                 addresses: splitAddresses(addresses),
-                rate_bytes: rate ? format.parseSize(rate) : 0,
+                ...rate !== oldRate && { rate_bytes: rate ? format.parseSize(rate) : 0 },
             });
             return `The site ${site.name} was saved.`;
         },
@@ -44,7 +44,7 @@ function addSite() {
         body: () => [
             field("Name", { name: "name" }),
             field("Token", { name: "token" },
-                prose("Run `qbd cluster token --role site` at the other site.")),
+                "Create it at the other site, under Settings."),
             addressField(),
         ],
         async submit({ name, token, addresses }) {
@@ -55,19 +55,20 @@ function addSite() {
     });
 }
 
-function remove(name, url, consequence) {
+function remove(name, send, consequence) {
     ask({
         title: `Remove ${name}`,
         confirm: "Remove",
         body: () => h("p", consequence),
         async submit() {
-            await requestReducing("DELETE", url);
+            await send();
             return `${format.capitalize(name)} was removed.`;
         },
     });
 }
 
 function setMirror(old) {
+    const oldEvery = old ? format.exactSeconds(old.every_seconds) : "";
     ask({
         title: old ? `Change the mirror of ${old.name}` : "Add a mirror",
         confirm: "Save",
@@ -80,30 +81,37 @@ function setMirror(old) {
                 [["to", "To the other site"], ["from", "From the other site"]]),
             field("Other site", { name: "site", value: old?.site }),
             h("div.pair",
-                field("Seconds between rounds", { name: "every", value: old?.every_seconds ?? 60 }),
-                optionalField("Replicas of new secondaries", { name: "replicas" },
-                    "A number, or the erasure code 2+1."),
+                optionalField("Interval", { name: "every", value: oldEvery, placeholder: "1m" },
+                    "Such as 5s or 10m."),
+                choice("Replicas of new secondaries", "replicas", "",
+                    [["", old ? "Unchanged" : "Default"], ...NEW_CHOICES]),
                 optionalField("Their class", { name: "diskClass" })),
         ],
         async submit({ volumes, direction, site, every, replicas, diskClass }) {
+            const seconds = every && every !== oldEvery ? format.parseSeconds(every) : undefined;
             await requestReducing("POST", "/v1/mirrors", {
                 volumes: volumes.split(",").map((name) => name.trim()),
                 [direction]: site,
                 ...parseRedundancy(replicas),
                 class: diskClass || undefined,
-                every_seconds: Number(every),
+                every_seconds: seconds,
             });
-            return `The mirror of ${volumes} was saved.`;
+
+            const isPassedOn = seconds && old?.role === "primary";
+            return `The mirror of ${volumes} was saved.` +
+                (isPassedOn ? " The other site takes the interval over after its next round." : "");
         },
     });
 }
 
 const ORDERS = {
     demote: {
+        send: (body) => requestReducing("POST", "/v1/mirrors/demote", body),
         text: "The volumes then admit no client, and follow the other site once it is promoted.",
         ways: { planned: "Only if they are detached", forced: "Fence the attached hosts" },
     },
     promote: {
+        send: (body) => requestReducing("POST", "/v1/mirrors/promote", body),
         text: "A planned promotion fetches the last writes from the demoted site. A forced one " +
             "continues from the last complete round, and does not stop the other site.",
         ways: { planned: "Planned", forced: "Forced, because the other site is lost" },
@@ -126,7 +134,7 @@ function ageText(mirror) {
 /* All orders are sent, even if the manager refuses one of them. */
 async function sendOrders(mirrors, order, options) {
     const results = await Promise.allSettled(mirrors.map(({ volumes }) =>
-        requestReducing("POST", path`/v1/mirrors/${order}`, { volumes, ...options })));
+        ORDERS[order].send({ volumes, ...options })));
     const failure = results.find(({ status }) => status === "rejected");
     if (failure)
         throw failure.reason;
@@ -174,7 +182,8 @@ function mirrorActions(m) {
         canHandOver(m) &&
             action("Demote", () => giveOrder(m.name, "demote", isThis), options),
         action("Change", () => setMirror(m), options),
-        m.id && action("Remove", () => remove(`the mirror of ${m.name}`, path`/v1/mirrors/${m.id}`,
+        m.id && action("Remove", () => remove(`the mirror of ${m.name}`,
+            () => requestReducing("DELETE", path`/v1/mirrors/${m.id}`),
             "The rounds stop. The volumes keep their data and their role."), options),
     ];
 }
@@ -196,6 +205,8 @@ const MIRROR_COLUMNS = [
         cell: (m) => badge(m.state.replace("_", " "), TONES[m.state]) },
     { title: "Lag", kind: "number", sort: "lag_seconds",
         cell: ({ lag_seconds: s }) => (s === null ? format.UNKNOWN : format.duration(1000 * s)) },
+    { title: "Interval", kind: "number optional", sort: "every_seconds",
+        cell: (m) => format.exactSeconds(m.every_seconds) },
     { title: "Last round", kind: "number optional", sort: "round_bytes",
         cell: (m) => format.size(m.round_bytes) },
     { title: "Actions", kind: "buttons", cell: mirrorActions },
@@ -205,7 +216,8 @@ function siteActions(site) {
     const { name } = site, options = { kind: "small quiet", subject: name };
     return [
         action("Change", () => changeSite(site), options),
-        action("Remove", () => remove(`the site ${name}`, path`/v1/sites/${name}`,
+        action("Remove", () => remove(`the site ${name}`,
+            () => requestReducing("DELETE", path`/v1/sites/${name}`),
             "This cluster forgets the token, and its secondaries of that site fall behind."),
         options),
     ];

@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { recentEventsCard, watchRecentEvents } from "./events.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
-import { card, facts, foldProblems, problems, prose, show } from "./parts.js";
+import { card, facts, foldProblems, note, problems, show } from "./parts.js";
 import { resyncSummary } from "./resyncs.js";
 import { Source, state } from "./state.js";
 import { trafficCard } from "./traffic.js";
@@ -82,9 +82,8 @@ function healthCard() {
         verdict(status),
         problems(status.problems),
         counts(status),
-        status.notes.length > 0 && h("ul.notes", status.notes.map((note) =>
-            h("li", { key: note.code }, icon("info"),
-                h("span", prose(format.sentence(note.message)))))),
+        status.notes.length > 0 && h("ul.notes", status.notes.map((one) =>
+            h("li", { key: one.code }, icon("info"), h("div", note(one))))),
     ]));
 }
 

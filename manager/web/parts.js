@@ -4,11 +4,13 @@ import { path, query } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
+import { remedies } from "./remedies.js";
 import { mayChange, redraw, state } from "./state.js";
 
 const PROBLEMS_SHOWN = 5;
 const FILL_WARNING = 0.85;
 const TYPING_PAUSE_MS = 150;
+const SEARCH_MAX_LENGTH = 80; /* Even encoded, it fits into a URL. */
 
 let typingTimer;
 
@@ -52,10 +54,15 @@ export function volumeLink(id, name) {
 }
 
 /* A button that changes the cluster. It does not exist for a read-only login. */
-export function action(label, onclick, { kind, symbol, subject } = {}) {
+export function action(label, onclick, { kind = "", symbol = "", subject = "" } = {}) {
     const attributes = { type: "button", class: kind, onclick };
-    attributes["aria-label"] = subject && `${label}: ${subject}`;
-    return mayChange() && h("button.action", attributes, symbol && icon(symbol), label);
+    attributes["aria-label"] = subject ? `${label}: ${subject}` : null;
+    return mayChange() && h("button.action", attributes, symbol ? icon(symbol) : null, label);
+}
+
+/* An action in a row of a table. `subject` tells a screen reader which row that is. */
+export function rowAction(label, onclick, subject) {
+    return action(label, onclick, { kind: "small quiet", subject });
 }
 
 export function heading(title, subtitle, ...actions) {
@@ -85,7 +92,7 @@ export function searchBox(placeholder, value, change) {
     };
     return h("label.search", icon("search"), h("span.unseen", "Search"), h("input", {
         type: "search", name: "search", placeholder, autocomplete: "off", spellcheck: "false",
-        value, oninput,
+        maxlength: SEARCH_MAX_LENGTH, value, oninput,
     }));
 }
 
@@ -199,6 +206,12 @@ export function list(columns, items, keyOf, order) {
     return table(columns, h("tbody", rows), order);
 }
 
+/* A card with the list of a source, or with the text `none`. */
+export function listCard(title, source, columns, keyOf, none, actions) {
+    return card(title, actions,
+        show(source, (all) => (all.length ? list(columns, all, keyOf) : h("p.quiet", none))));
+}
+
 function affectedVolumes({ volumes = [], volume_count: n }) {
     return volumes.length > 0 && h("div.affected", muted(n > 1 ? "Volumes" : "Volume"),
         [...volumes].sort().map((name) =>
@@ -229,12 +242,18 @@ export function problems(unfolded, { namesVolumes = true } = {}) {
         h("li.problem", { key: `${p.code} ${p.subject}` }, badge(level, level),
             h("div", h("p.message", problemText(p)), namesVolumes && affectedVolumes(p),
                 p.effects.map(({ message }) => h("p.effect", prose(message))),
-                h("p.advice", h("strong", "Next step: "), prose(p.advice))));
+                h("p.advice", h("strong", "Next step: "), prose(p.neutral ?? p.advice)),
+                remedies(p.remedies, `${format.sentence(p.message)} ${p.neutral}`)));
     const more = all.slice(PROBLEMS_SHOWN);
     return all.length > 0 && h("div.problems",
         h("ul", all.slice(0, PROBLEMS_SHOWN).map(problem)),
         more.length > 0 && h("details", h("summary", format.plural(more.length, "more problem")),
             h("ul", more.map(problem))));
+}
+
+/* Describes the text of a note of the status. */
+export function note({ message, neutral = message, remedies: all }) {
+    return [prose(format.sentence(neutral)), remedies(all, neutral)];
 }
 
 /* Begins the message of an ApiError that reports unavailable volumes. */

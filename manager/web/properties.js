@@ -27,7 +27,7 @@ function toText({ type, choices, isRateLimit }, value) {
         return value ? "on" : "";
     if (value === undefined || (isRateLimit && value === 0))
         return "";
-    return type === "size" && choices.length === 0 ? format.size(value) : `${value}`;
+    return type === "size" && choices.length === 0 ? format.exactSize(value) : `${value}`;
 }
 
 function fromText({ type, choices }, text) {

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The question before a change that reduces a protection. The manager lists the reductions. */
-import { ApiError, path, request } from "./api.js";
-import { ask } from "./dialog.js";
-import { h } from "./dom.js";
+import { ApiError, path, request, withParameter } from "./api.js";
+import { ask, checkbox } from "./dialog.js";
 import { notice, prose } from "./parts.js";
 
 /* Resolves to the values of the form if the user accepts, and otherwise to null. */
@@ -13,8 +12,8 @@ function askToAccept(reductions, isInSeries) {
         isDestructive: true,
         body: () => [
             reductions.map(({ message }) => notice("warning", prose(`This change ${message}.`))),
-            isInSeries && h("label", h("input", { type: "checkbox", name: "forAll" }),
-                " Accept reductions of these kinds for the other volumes too"),
+            isInSeries &&
+                checkbox("Accept reductions of these kinds for the other volumes too", "forAll"),
         ],
         submit: (values) => resolve(values),
         onClose: () => resolve(null),
@@ -24,10 +23,9 @@ function askToAccept(reductions, isInSeries) {
 /* Like request(), for a route with the parameter `accept`. Requests that share the Set
  * `acceptedKinds` may also share one answer. */
 export async function requestReducing(method, url, body, acceptedKinds) {
-    const separator = url.includes("?") ? "&" : "?";
     for (let accept = "none"; ;) {
         try {
-            return await request(method, url + separator + path`accept=${accept}`, body);
+            return await request(method, withParameter(url, path`accept=${accept}`), body);
         } catch (error) {
             if (error.code !== "not_accepted")
                 throw error;

@@ -3,19 +3,20 @@
  *
  * An action affects only the volumes that its dialog names. It sends the same requests as the
  * action for one volume, so each volume succeeds or fails on its own. */
-import { get, path, request, requestIf } from "./api.js";
+import { get, lacksManager, path, request, requestIf } from "./api.js";
 import { attachedHosts, fence } from "./attachments.js";
 import { backUp, setSchedule } from "./backup_actions.js";
 import { ask, choice, field } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { action, muted, prose } from "./parts.js";
+import { action, muted } from "./parts.js";
 import { UNCHANGED, isUnchanged, parseProperties, plainFields } from "./properties.js";
-import { redraw } from "./state.js";
+import { Source, redraw } from "./state.js";
 import { REPLICA_CHOICES, classChoices, patch } from "./volume_actions.js";
 import { prepareDeletion, randomId, sendDeletion, snapshotNameField } from "./volume_actions.js";
 
 const LIST_MAX = 32;
+const UNLISTED_PAUSE_MS = 3000;
 
 const count = (volumes) => format.plural(volumes.length, "volume");
 
@@ -26,19 +27,21 @@ const count = (volumes) => format.plural(volumes.length, "volume");
  *   check(values)                     optional; runs first, and may throw an error
  *   apply(volume, values, prepared)   changes one volume
  *   done                              the message after all have succeeded */
-function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
+export function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
     const finished = new Set();
     const errors = new Map();
     let values;
-    const line = (volume, prepared) => h("li", h("span.name", volume.name),
+    const line = (volume, prepared, explain) => h("li", h("span.name", volume.name),
         finished.has(volume) ? h("span.flag.ok", "Done")
             : muted(remark?.(volume, prepared) ?? format.size(volume.size_bytes)),
-        errors.has(volume) && h("p.failure", prose(format.sentence(errors.get(volume)))));
+        errors.has(volume) && h("div.failure", explain(errors.get(volume))));
 
     ask({
         ...options,
-        body: (prepared) => [h("ul.chosen", volumes.map((v) => line(v, prepared))),
-            h("fieldset", { disabled: finished.size > 0 }, body(prepared))],
+        body: (prepared, explain) => [
+            h("ul.chosen", volumes.map((v) => line(v, prepared, explain))),
+            h("fieldset", { disabled: finished.size > 0 }, body(prepared)),
+        ],
         async submit(entered, prepared) {
             values = finished.size > 0 ? values : entered;
             await check?.(values);
@@ -49,13 +52,12 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
                     await apply(volume, values, prepared);
                     finished.add(volume);
                 } catch (error) {
-                    errors.set(volume, error.message);
+                    errors.set(volume, error);
 
                     /* Without a manager or a session, each further request would fail too.
                      * A user who has declined a reduction is not asked again. */
-                    const lacksManager = error.status === 0 || error.code === "no_leader";
-                    const lacksSession = error.status === 401;
-                    if (lacksManager || lacksSession || error.code === "not_accepted")
+                    if (lacksManager(error) || error.status === 401 ||
+                        error.code === "not_accepted")
                         break;
                 }
             }
@@ -248,11 +250,11 @@ function deletionRemark({ volume, clones }) {
 }
 
 function deleteVolumes(volumes) {
-    const phrase = `delete ${volumes.length}`;
     askForEach(volumes, {
         title: `Delete ${count(volumes)}`,
         confirm: `Delete ${count(volumes)}`,
         isDestructive: true,
+        phrase: `delete ${volumes.length}`,
         async prepare() {
             const states = new Map();
             for (const volume of volumes)
@@ -268,41 +270,58 @@ function deleteVolumes(volumes) {
                 : ["You lose all their data and snapshots. ",
                     h("strong", "This cannot be undone.")],
             " Their backups are kept."),
-            field(`Type "${phrase}" to confirm`, { name: "phrase" }),
         ],
-        check(values) {
-            if (values.phrase !== phrase)
-                throw new Error(`That is not "${phrase}". Nothing was deleted.`);
-        },
         apply: (volume, values, { states, keep }) =>
             sendDeletion(volume, { ...states.get(volume), keep }),
         done: `Deleted ${count(volumes)}.`,
     });
 }
 
+/* The selection stays while the user searches and turns the pages. */
 export class Selection {
-    #ids = new Set();
+    #volumes = new Map();
     #listed = [];
 
-    /* A volume that leaves the list also leaves the selection, so no action affects it unseen. */
+    constructor() {
+        new Source((signal) => this.#updateUnlisted(signal), UNLISTED_PAUSE_MS);
+    }
+
+    #unlisted() {
+        return [...this.#volumes.values()].filter((v) => !this.#listed.some((l) => l.id === v.id));
+    }
+
+    /* A volume that is not on this page may have been changed or deleted. */
+    async #updateUnlisted(signal) {
+        const unlisted = this.#unlisted();
+        const all = unlisted.length > 0 ? await get("/v1/volumes?poll=false", signal) : [];
+        this.#set(unlisted.filter((v) => !all.some(({ id }) => id === v.id)), false);
+        this.#set(this.#chosen(all), true);
+    }
+
+    /* Takes the volumes of the present page. A hidden one was deleted, and has no actions. */
     follow(volumes) {
-        this.#listed = volumes;
-        this.#ids = new Set(this.#chosen(volumes).map(({ id }) => id));
+        this.#listed = volumes.filter(({ hidden }) => !hidden);
+        this.#chosen(this.#listed).forEach((volume) => this.#volumes.set(volume.id, volume));
     }
 
     #chosen(volumes) {
-        return volumes.filter(({ id }) => this.#ids.has(id));
+        return volumes.filter(({ id }) => this.#volumes.has(id));
     }
 
     #set(volumes, isChosen) {
-        volumes.forEach(({ id }) => (isChosen ? this.#ids.add(id) : this.#ids.delete(id)));
+        for (const volume of volumes) {
+            if (isChosen)
+                this.#volumes.set(volume.id, volume);
+            else
+                this.#volumes.delete(volume.id);
+        }
         redraw();
     }
 
     #box(label, volumes) {
         const n = this.#chosen(volumes).length;
         return h("label", h("input", {
-            type: "checkbox", "aria-label": label, checked: n === volumes.length,
+            type: "checkbox", "aria-label": label, checked: n > 0 && n === volumes.length,
             indeterminate: n > 0 && n < volumes.length,
             onchange: ({ target }) => this.#set(volumes, target.checked),
         }));
@@ -310,15 +329,17 @@ export class Selection {
 
     column() {
         return { title: this.#box("Select all", this.#listed), kind: "select",
-            cell: (volume) => this.#box(`Select ${volume.name}`, [volume]) };
+            cell: (volume) => !volume.hidden && this.#box(`Select ${volume.name}`, [volume]) };
     }
 
     bar() {
-        const all = this.#chosen(this.#listed);
+        const all = [...this.#volumes.values()].sort((a, b) => a.name.localeCompare(b.name));
+        const unlisted = this.#unlisted().map(({ name }) => name);
         const button = (label, open, volumes, kind = "") =>
             volumes.length > 0 && action(label, () => open(volumes), { kind });
         return all.length > 0 && h("section.selection", { "aria-label": "Selected volumes" },
             h("strong", { role: "status" }, `${count(all)} selected`),
+            unlisted.length > 0 && muted(`Not in this list: ${format.names(unlisted, "volume")}`),
             action("Clear", () => this.#set(all, false), { kind: "small quiet" }),
             h("div.actions",
                 button("Take snapshots", takeSnapshots, all),

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The screen of the cluster's settings, versions and format level. */
-import { get, pick, requestIf } from "./api.js";
-import { ask, choice, optionalField } from "./dialog.js";
+/* The screen of the cluster's settings, versions, format level and credentials. */
+import { watchAccess } from "./access.js";
+import { get, pick, request, requestIf } from "./api.js";
+import { ask, choice, optionalField, toast } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { action, card, facts, heading, list, muted, notice, prose, show } from "./parts.js";
 import { requestReducing } from "./reductions.js";
-import { Source, state } from "./state.js";
+import { Source, mayChange, state } from "./state.js";
 
 const SETTING_HINTS = {
     "heal-after": "How long a disk may be away before its replicas are replaced.",
@@ -63,10 +64,28 @@ function settingsTable(settings) {
     return list(COLUMNS, rows, ({ name }) => name);
 }
 
+function raiseLevel() {
+    ask({
+        title: "Raise the format level",
+        confirm: "Raise level",
+        isDestructive: true,
+        body: () => h("p", "The cluster then uses all features of this version. ",
+            h("strong", "No host can return to an earlier version afterward.")),
+        async submit() {
+            const { body } = await request("POST", "/v1/upgrade", {});
+            if (body.multi_writer_volumes?.length > 0)
+                toast("warning", "These volumes get the property multi-writer: " +
+                    `${body.multi_writer_volumes.join(", ")}.`);
+            return `The cluster is at format level ${body.level}.`;
+        },
+    });
+}
+
 function versions({ versions: all, format_level: level, notes }) {
     const upgrade = notes.find(({ code }) => code === "upgrade_unfinished");
     return [
-        upgrade && notice("info", prose(format.sentence(upgrade.message))),
+        upgrade && notice("info", prose(format.sentence(upgrade.neutral ?? upgrade.message)),
+            h("div.remedies", action("Raise level", raiseLevel, { kind: "small" }))),
         facts(
             ["Version", all.join(" and ") || format.UNKNOWN,
                 h("a", { href: "#/hosts" }, "See each host")],
@@ -77,11 +96,13 @@ function versions({ versions: all, format_level: level, notes }) {
 
 export function openSettings() {
     const settings = new Source(() => get("/v1/settings"), 2000);
+    const accessCards = mayChange() && watchAccess();
     const describe = () => [
         heading("Settings", "They apply to the whole cluster",
             action("Change settings", changeSettings)),
         h("section.card", { "aria-label": "Version" }, show(state.status, versions)),
         card("Settings", null, show(settings, settingsTable)),
+        accessCards && accessCards(),
     ];
     return { title: () => "Settings", describe };
 }

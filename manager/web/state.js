@@ -4,9 +4,9 @@
 const OVERDUE_MS = 5000;
 const GRACE_MS = 500;
 
-/* `session` is the reply of /v1/session, and `status` is the source of /v1/status. Both are null
- * without a login. */
-export const state = { session: null, status: null };
+/* `session` is the reply of /v1/session, and `status` is the source of /v1/status. `place` is the
+ * backup target that the user has chosen last. All are null without a login. */
+export const state = { session: null, status: null, place: null };
 
 export function mayChange() {
     return state.session?.role === "operator";
@@ -69,6 +69,10 @@ export class Source {
         if (this.pauseMs)
             this.#timer = setTimeout(() => document.hidden || this.refresh(), this.pauseMs);
         redraw();
+    }
+
+    get isLoading() {
+        return this.#askedAt !== null;
     }
 
     /* A manager that hangs causes no error for a long time, so the age counts too. The grace

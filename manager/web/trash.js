@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The screen of the deleted volumes that can be brought back. */
-import { get, path, request, requestIf } from "./api.js";
+/* The screen of the deleted volumes that can be brought back, and of the orphans. */
+import { get, path, pick, request, requestIf } from "./api.js";
 import { ask, field } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { action, badge, empty, heading, list, show, time } from "./parts.js";
+import { action, badge, card, empty, heading, list, rowAction, show, time } from "./parts.js";
+import { askForEach } from "./selection.js";
 import { Source } from "./state.js";
 import { deleteVolume } from "./volume_actions.js";
 
@@ -38,36 +39,17 @@ async function destroyEntry({ id, name }) {
     }
 }
 
-/* It destroys only the entries that the dialog has shown. It continues after a failed entry. */
-function emptyTrash() {
-    ask({
+/* It destroys only the entries that the dialog has shown. */
+function emptyTrash(entries) {
+    askForEach(entries.map((entry) => ({ ...entry, name: entry.trash.name, entry })), {
         title: "Empty the trash",
         confirm: "Destroy all",
         isDestructive: true,
-        prepare: () => get(TRASH_URL),
-        body: (entries) => {
-            const names = format.names(entries.map(({ trash }) => trash.name), "volume");
-            return h("p", h("strong", `You lose all data and snapshots of ${names}.`),
-                " The backups are kept.");
-        },
-        async submit(values, entries) {
-            const failures = [];
-            for (const entry of entries) {
-                try {
-                    await destroyEntry(entry);
-                } catch (error) {
-                    failures.push(error);
-                    /* Without a manager or a session, each further request would fail too. */
-                    if ([0, 401].includes(error.status) || error.code === "no_leader")
-                        throw error;
-                }
-            }
-
-            if (failures.length > 0)
-                throw new Error(`${failures.length} of the ${entries.length} entries may be ` +
-                    `left: ${failures[0].message}`);
-            return "The trash was emptied.";
-        },
+        phrase: `destroy ${entries.length}`,
+        body: () => h("p", h("strong", "You lose all data and snapshots of these volumes."),
+            " Their backups are kept."),
+        apply: ({ entry }) => destroyEntry(entry),
+        done: "The trash was emptied.",
     });
 }
 
@@ -94,14 +76,52 @@ const COLUMNS = [
     { title: "Actions", kind: "buttons", cell: (v) => trashActions(v, "small quiet") },
 ];
 
+function orphanContents({ name, pins, former_replica_of: volume, has_writes: hasWrites }) {
+    if (volume && hasWrites)
+        return `It has writes to ${volume} that a recovery has given up.`;
+    if (volume)
+        return `This former replica of ${volume} may have the last intact copy of some blocks.`;
+    return pins ? `It keeps ${pins} for a clone, which is destroyed if its disks return.`
+        : `It may be the last copy of ${name ? `the volume ${name}` : "a volume"}.`;
+}
+
+function deleteOrphan(orphan) {
+    const url = path`/v1/orphans/${orphan.id}`;
+    const shown = pick(orphan, "name", "used_bytes", "pins", "former_replica_of", "has_writes");
+    ask({
+        title: `Delete the orphan ${orphan.id}`,
+        confirm: "Delete orphan",
+        isDestructive: true,
+        phrase: "delete",
+        body: () => h("p", orphanContents(orphan), " ", h("strong", "This cannot be undone.")),
+        async submit() {
+            await requestIf("/v1/orphans", shown, "DELETE", url);
+            return `The orphan ${orphan.id} was deleted.`;
+        },
+    });
+}
+
+const ORPHAN_COLUMNS = [
+    { title: "Orphan", kind: "text long",
+        cell: (o) => [h("span.name", o.id), h("p.remark", orphanContents(o))] },
+    { title: "Disks", kind: "optional", cell: (o) => o.disks.join(", ") },
+    { title: "Data", kind: "number", sort: "used_bytes", cell: (o) => format.size(o.used_bytes) },
+    { title: "Actions", kind: "buttons",
+        cell: (o) => rowAction("Delete", () => deleteOrphan(o), o.id) },
+];
+
 export function openTrash() {
     const volumes = new Source(() => get(TRASH_URL), 2000);
+    const orphans = new Source(() => get("/v1/orphans"), 10000);
     const describe = () => [
         heading("Trash", "Deleted volumes stay here until they expire, or a disk needs the space.",
-            volumes.value?.length > 0 && action("Empty trash", emptyTrash, { kind: "risky" })),
+            volumes.value?.length > 0 &&
+                action("Empty trash", () => emptyTrash(volumes.value), { kind: "risky" })),
         h("section.card", show(volumes, (all) => (all.length === 0
             ? empty("trash", "The trash is empty", "A deleted volume can be brought back here.")
             : list(COLUMNS, all.map((v) => ({ ...v, ...v.trash })), (v) => v.id)))),
+        orphans.value?.length > 0 && card("Orphans", "Replicas that belong to no volume",
+            show(orphans, (all) => list(ORPHAN_COLUMNS, all, (o) => o.id))),
     ];
     return { title: () => "Trash", describe };
 }

@@ -17,7 +17,7 @@ import { traceCard, watchTrace } from "./trace.js";
 import { trashActions } from "./trash.js";
 import { loadTree, treeCard } from "./tree.js";
 import { changeVolume, deleteVolume, flatten, resizeVolume } from "./volume_actions.js";
-import { stopJob, takeSnapshot } from "./volume_actions.js";
+import { moveReplica, stopJob, stopMove, takeSnapshot } from "./volume_actions.js";
 
 function title(volume) {
     return [volume.trash?.name ?? volume.name, badge(volume.health),
@@ -147,14 +147,23 @@ function locality({ local_host: host, local_share: share, locality_state: name }
         (LOCALITY_REMARKS[name] ?? "");
 }
 
-function replicasCard(volume) {
+function moveButton(volume, move) {
+    if (!move || volume.hidden)
+        return null;
+    return move.done ? action("Move", () => moveReplica(volume), { kind: "small" })
+        : action("Stop move", () => stopMove(volume), { kind: "small" });
+}
+
+function replicasCard(volume, move) {
     const { connections = 0, connected, holder, members } = volume;
     const host = attachedHosts(volume) || null;
     const byDisk = (a, b) => String(a.disk).localeCompare(b.disk);
     if (!members)
         return card("Replicas", null, empty("disk", "No disk that answers has a replica"));
 
-    return card("Replicas", null,
+    const blocked = move?.volumes[0]?.blocked;
+    return card("Replicas", moveButton(volume, move),
+        blocked && notice("warning", "The move waits: ", prose(blocked)),
         h("p.lead", `${format.capitalize(volume.redundancy)}.${locality(volume)}`),
         h("div.path",
             station("client",
@@ -208,6 +217,7 @@ function notFound(title, ...remark) {
 
 function openById(id) {
     const volume = new Source(() => get(path`/v1/volumes/${id}`), 1000);
+    const move = new Source(() => get(path`/v1/volumes/${id}/move`), 5000);
     const trace = watchTrace(id);
     const tree = new Source(() => loadTree(id), 5000);
     const backups = watchBackups(id);
@@ -219,7 +229,8 @@ function openById(id) {
         rollbackNotice(v),
         h("section.card", { "aria-label": "Summary" },
             problems(v.problems ?? [], { namesVolumes: false }), figures(v)),
-        h("div.columns", h("div.stack", writerCard(v), attachmentsCard(v), replicasCard(v)),
+        h("div.columns", h("div.stack", writerCard(v), attachmentsCard(v),
+            replicasCard(v, move.value)),
             traceCard(trace, v.load)),
         layoutCard(v),
         treeCard(tree, v),

@@ -30,7 +30,7 @@ export const REPLICA_CHOICES = propertyChoices("replicas", {
     3: "3 (any 1 disk may fail)", 5: "5 (any 2 disks may fail)",
 });
 
-const NEW_CHOICES = [...REPLICA_CHOICES, ["2+1", "Erasure code 2+1 (any 1 may fail)"]];
+export const NEW_CHOICES = [...REPLICA_CHOICES, ["2+1", "Erasure code 2+1 (any 1 may fail)"]];
 
 function replicasField() {
     const usual = state.status.value?.capacity.replicas === 2 ? 2 : 3;
@@ -213,9 +213,41 @@ export function stopJob({ id, name, job, rollback }) {
             : "If the copy has begun, the volume is inconsistent until you roll it back again."),
         async submit() {
             const url = path`/v1/volumes/${id}`;
-            await (job === "flatten" ? request("DELETE", `${url}/flatten`)
+            const { body } = await (job === "flatten" ? request("DELETE", `${url}/flatten`)
                 : requestIf(url, { name, rollback }, "DELETE", `${url}/rollback`));
-            return `The ${job} of ${name} was stopped.`;
+            return `The ${job} of ${name} ${body.done ? "had already finished" : "was stopped"}.`;
+        },
+    });
+}
+
+export function moveReplica({ id, name, disks, witnesses }) {
+    const url = path`/v1/volumes/${id}/move`;
+    const options = (names) => names.map((disk) => [disk, disk]);
+    ask({
+        title: `Move a replica of ${name}`,
+        confirm: "Move",
+        prepare: () => get("/v1/disks"),
+        body: (all) => [
+            h("p", "The volume stays in use. The old replica stays until the new one is complete."),
+            h("div.pair", choice("From", "from", "", options([...disks, ...witnesses])),
+                choice("To", "to", "", [["", "Any suitable disk"],
+                    ...options(all.filter((d) => d.state === "up").map((d) => d.name))])),
+        ],
+        async submit({ from, to }) {
+            warn((await request("POST", url, { from, to: to || undefined })).body);
+            return `The replica of ${name} is moving away from ${from}.`;
+        },
+    });
+}
+
+export function stopMove({ id, name }) {
+    ask({
+        title: `Stop the move of ${name}`,
+        confirm: "Stop",
+        body: () => h("p", "The replicas that have not moved yet stay where they are."),
+        async submit() {
+            await request("DELETE", path`/v1/volumes/${id}/move`);
+            return `The volume ${name} no longer has a move.`;
         },
     });
 }
@@ -231,9 +263,6 @@ export function resizeVolume(volume) {
         ],
         async submit({ size }) {
             const bytes = format.parseSize(size);
-            if (bytes < volume.size_bytes)
-                throw new Error("A smaller size discards data. To do that, run " +
-                    `\`qbd volume resize ${volume.name} SIZE --shrink\`.`);
             await patch(volume, { size_bytes: bytes });
             return `The volume ${volume.name} now has ${format.size(bytes)}.`;
         },
@@ -350,6 +379,7 @@ export function deleteVolume({ id, name, trash }) {
         title: `${trash ? "Destroy" : "Delete"} ${name}`,
         confirm: trash ? "Destroy volume" : "Delete volume",
         isDestructive: true,
+        phrase: name,
         prepare: () => prepareDeletion({ id, trash }),
         /* `keep` is the setting keep-trash. If its number is 0, the cluster has no trash. */
         body: ({ volume, keep, clones }) => [
@@ -359,11 +389,8 @@ export function deleteVolume({ id, name, trash }) {
                     "Then all its data is lost. Its backups are kept."),
             usersNotice(volume),
             clonesNotice(clones, "volume"),
-            field("Type the volume's name to confirm", { name: "name" }),
         ],
         async submit(values, prepared) {
-            if (values.name !== name)
-                throw new Error(`That is not the name ${name}. Nothing was deleted.`);
             const body = await sendDeletion({ id, name, trash }, prepared);
             location.hash = trash ? "#/trash" : "#/volumes";
             return `The volume ${name} ${body.trash_seconds ? "is in the trash" : "was deleted"}.`;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The list of volumes. The manager searches and pages it, so its length costs the page nothing. */
-import { query, request } from "./api.js";
+import { pick, query, request } from "./api.js";
 import { attachedHosts } from "./attachments.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -16,6 +16,7 @@ const HEALTHS = ["", "healthy", "degraded", "unavailable"];
 
 function name(volume) {
     return [volumeLink(volume.id, volume.name), volume.base && h("span.tag", "clone"),
+        volume.hidden && h("span.tag", "deleted, but still needed"),
         volume.erasure && h("span.tag", `erasure code ${volume.erasure}`),
         volume.class && h("span.tag", volume.class), volume.job && h("span.tag", volume.job)];
 }
@@ -65,11 +66,19 @@ class VolumeList {
         this.page = new Source(() => this.load(), 2000);
     }
 
+    /* The status counts the hidden volumes, so the list has them too. */
     async load() {
         const filter = this.filter;
-        const parameters = query({ ...filter, limit: PAGE_VOLUMES, poll: "false" });
+        const parameters =
+            query({ ...filter, limit: PAGE_VOLUMES, poll: "false", hidden: true, trash: "false" });
         const { headers, body } = await request("GET", `/v1/volumes${parameters}`);
-        return { filter, volumes: body, total: Number(headers.get("X-Total-Count")) };
+        const total = Number(headers.get("X-Total-Count"));
+
+        /* The volumes of the last page may have been deleted. */
+        const lastOffset = Math.floor(Math.max(0, total - 1) / PAGE_VOLUMES) * PAGE_VOLUMES;
+        if (body.length === 0 && filter.offset > lastOffset && filter === this.filter)
+            this.change({ offset: lastOffset });
+        return { filter, volumes: body, total };
     }
 
     /* The address follows the filter, so the back button and a bookmark return to this list. */
@@ -122,7 +131,7 @@ class VolumeList {
         const columns = mayChange() ? [this.#selection.column(), ...COLUMNS] : COLUMNS;
         if (page.volumes.length > 0)
             return [list(columns, page.volumes, (volume) => volume.id, order), this.pager(page)];
-        if (!query(page.filter))
+        if (!query(pick(page.filter, "search", "health", "disk")))
             return empty("volume", "No volumes yet", "A new volume takes space only for the data ",
                 "that is written to it.");
         /* This link differs from the address, so it opens the screen again with an empty box. */

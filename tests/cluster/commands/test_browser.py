@@ -11,6 +11,7 @@ import json
 import os
 import re
 import signal
+import socket
 import sys
 import threading
 import time
@@ -85,18 +86,6 @@ def log_in(b, name, password=PASSWORD):
     b.type("\n")
 
 
-def confirm(b, label):
-    b.press(label)
-    wait_until("the dialog closes", lambda: b.count("dialog") == 0, 60, 0.1)
-
-
-def change(b, button, fields, confirmation):
-    b.press(button)
-    for label, text in fields.items():
-        b.fill(label, text)
-    confirm(b, confirmation)
-
-
 def reduce(b, button, fields, confirmation, words):
     """Makes a change that the page must first name as a reduction."""
     b.press(button)
@@ -104,7 +93,7 @@ def reduce(b, button, fields, confirmation, words):
         b.fill(label, text)
     b.press(confirmation)
     b.see(words, "dialog:last-of-type")
-    confirm(b, "Reduce protection")
+    b.confirm("Reduce protection")
     b.require_quiet_console("accept=none.* 409")
 
 
@@ -137,24 +126,24 @@ def test_create(c, b):
     b.press("Create")
     b.see(f"'{MARKUP}' is not a valid name", "dialog")
     b.fill("Name", "db")
-    confirm(b, "Create")
+    b.confirm("Create")
     b.see("3 of 3 replicas up to date")
     require(c.status("db")["size_bytes"] == 64 * MIB, "the volume has another size")
     b.require_quiet_console("/v1/volumes .* 400")
 
 
 def test_snapshots(c, b):
-    change(b, "Take snapshot", {"Name": "monday"}, "Take snapshot")
-    change(b, "Take snapshot", {"Name": "tuesday"}, "Take snapshot")
+    b.change("Take snapshot", {"Name": "monday"}, "Take snapshot")
+    b.change("Take snapshot", {"Name": "tuesday"}, "Take snapshot")
     require(names(c, "snapshot") == ["monday", "tuesday"], "the cluster lacks the snapshots")
-    change(b, "Delete: db@tuesday", {}, "Delete snapshot")
+    b.change("Delete: db@tuesday", {}, "Delete snapshot")
     require(names(c, "snapshot") == ["monday"], "another snapshot was deleted")
-    change(b, "Resize", {"New size": "128M"}, "Resize")
+    b.change("Resize", {"New size": "128M"}, "Resize")
     require(c.status("db")["size_bytes"] == 128 * MIB, "the volume has not grown")
     b.press("Clone: db@monday")
     b.fill("Name of the clone", "copy")
     b.type("\tErasure")
-    confirm(b, "Clone")
+    b.confirm("Clone")
     b.see("copy", "h1")
     b.see("Erasure code 2+1, ")
     b.press("Overview")
@@ -169,12 +158,12 @@ def test_snapshots(c, b):
     b.press("copy")
     b.see("copy", "h1")
     b.press("Delete")
-    b.fill("Type the volume's name to confirm", "db")
+    b.fill('Type "copy" to confirm', "db")
     b.press("Delete volume")
-    b.see("Nothing was deleted", "dialog")
+    b.see("Nothing was changed", "dialog")
     require("copy" in names(c, "volume"), "a wrong name has confirmed the deletion")
-    b.fill("Type the volume's name to confirm", "copy")
-    confirm(b, "Delete volume")
+    b.fill('Type "copy" to confirm', "copy")
+    b.confirm("Delete volume")
     require(names(c, "volume") == ["db", "vol0"], "the clone still exists")
     b.require_quiet_console(r"/v1/volumes/\d+.* 404")  # A poll may meet the deletion.
 
@@ -188,30 +177,32 @@ def test_search(b):
     kept = b.script("const e = document.activeElement; return [e.value, e.selectionStart]")
     require(kept == ["d", 0], "a poll has disturbed the search box")
     require("vol0" not in b.text("tbody"), "the search does not filter")
+    b.fill("Search", "größe")
+    b.see("No volume matches")
 
 
 def test_properties(c, b):
     open_volume(b, "db")
     b.see("qbd attach db", "main")
-    change(b, "Properties", {"IOPS limit": "9000"}, "Save")
+    b.change("Properties", {"IOPS limit": "9000"}, "Save")
     require(c.status("db")["iops_limit"] == 9000, "the volume has no limit")
     b.press("Properties")
     b.see("Sector size", "dialog")
     b.script("document.querySelector('dialog[open] [name=sector_size_bytes]').value = 512")
-    confirm(b, "Save")
+    b.confirm("Save")
     require(c.status("db")["sector_size_bytes"] == 512, "the sector size is unchanged")
-    change(b, "Roll back: db@monday", {}, "Roll back")
+    b.change("Roll back: db@monday", {}, "Roll back")
     wait_until("the rollback ends", lambda: not c.status("db")["job"], 60, 0.1)
-    change(b, "Add schedule", {}, "Save")
+    b.change("Add schedule", {}, "Save")
     b.press("Protection")
     b.see("Snapshots only", "tbody")
     open_volume(b, "db")
     reduce(b, "Delete: daily", {}, "Delete schedule", "ends the schedule daily")
     require(not names(c, "schedule"), "the schedule still exists")
     b.press("Protection")
-    change(b, "Add template", {"Name": "gold"}, "Save")
+    b.change("Add template", {"Name": "gold"}, "Save")
     open_volume(b, "db")
-    change(b, "Follow template", {}, "Follow")
+    b.change("Follow template", {}, "Follow")
     require(c.json("schedule", "list")[0]["template"] == "gold", "the volume follows no template")
     b.press("Protection")
     words = "only 3 instead of 7 snapshots of the schedule gold (volume db)"
@@ -224,9 +215,9 @@ def test_properties(c, b):
     b.see("choose whether its backups are encrypted", "dialog")
     b.require_quiet_console("gold.* 400")
     b.script("document.querySelector('dialog[open] [name=no_encryption]').click()")
-    confirm(b, "Save")
+    b.confirm("Save")
     require(c.json("schedule", "list", "--templates")[0]["target"] == "s3://bucket/new", "target")
-    change(b, "Delete: gold", {}, "Delete template")
+    b.change("Delete: gold", {}, "Delete template")
     b.press("Mirrors")
     b.see("No mirror", "main")
     require("Promote all" not in b.text("main"), "there is nothing to promote")
@@ -242,7 +233,7 @@ def test_detach(c, b):
     shown = c.tool("status").stdout + c.tool("volume", "show", "db").stdout
     require(not re.search(r"^local( share)?:|: +-$", shown, re.M), f"useless lines in:\n{shown}")
     open_volume(b, "db")
-    change(b, f"Detach by force: {host}", {}, "Detach by force")
+    b.change(f"Detach by force: {host}", {}, "Detach by force")
     require(not c.status("db")["attached_hosts"], "the host is still attached")
     c.tool("detach", "db")
 
@@ -258,23 +249,128 @@ def test_selection(c, b):
     b.use("input", "Select all", None)
     b.see("4 volumes selected")
     b.fill("Search", "guest")
+    b.see("Not in this list: db, vol0")
+    b.press("Clear")
+    b.miss("selected")
+    b.use("input", "Select all", None)
     b.see("2 volumes selected")
-    change(b, "Take snapshots", {"Name": "both"}, "Take snapshots")
+    b.change("Take snapshots", {"Name": "both"}, "Take snapshots")
     taken = [s["volume"] for s in c.json("snapshot", "list") if s["name"] == "both"]
     require(sorted(taken) == guests, taken)
-    change(b, "Properties", {"Bandwidth limit": "10MB"}, "Save")
+    b.change("Properties", {"Bandwidth limit": "10MB"}, "Save")
     limited = [v["name"] for v in c.json("volume", "list") if v["bandwidth_limit_bytes"]]
     require(limited == guests, limited)
     b.press("Delete")
-    for phrase, text in ("yes", "Nothing was deleted"), ("delete 2", "but not for guest-1"):
+    for phrase, text in ("yes", "Nothing was changed"), ("delete 2", "but not for guest-1"):
         b.fill('Type "delete 2" to confirm', phrase)
         b.press("Delete 2 volumes")
         b.see(text, "dialog")
     b.see("attached", "dialog .failure")
     c.tool("detach", "guest-1")
-    confirm(b, "Delete 2 volumes")
+    b.confirm("Delete 2 volumes")
     require(names(c, "volume") == ["db", "vol0"], "other volumes were deleted")
     b.require_quiet_console(r"/v1/volumes/\d+.* 409")
+
+
+def test_conflict(c, b):
+    c.create("grown", "4M")
+    open_volume(b, "grown")
+    b.press("Resize")
+    b.fill("New size", "16M")
+    c.tool("volume", "resize", "grown", "8M")
+    b.confirm("Resize")
+    b.see("(size: now 8 MiB instead of 4 MiB)", "#toasts")
+    b.require_quiet_console(r"/v1/volumes/\d+.* 412")
+
+    # The refusal of a smaller size offers to repeat the request.
+    b.see("8 MiB", ".facts")
+    b.press("Resize")
+    b.fill("New size", "2M")
+    b.press("Resize")
+    b.press("Confirm the smaller size")
+    require(c.status("grown")["size_bytes"] == 8 * MIB, "the volume has shrunk without a question")
+    b.confirm("Confirm")
+    require(c.status("grown")["size_bytes"] == 2 * MIB, "the volume has not shrunk")
+    b.press("Overview")
+    b.see("The cluster is healthy")
+    c.tool("volume", "delete", "grown", "--now", "--yes")
+    b.require_quiet_console(r"/v1/volumes/\d+.* (400|409)")
+
+
+def test_hidden(c, b):
+    """The list has the volumes that the summary counts, and an emptied page gives way."""
+    c.create("base", "1M")
+    c.tool("snapshot", "create", "base@s")
+    c.tool("volume", "clone", "base@s", "heir")
+    c.tool("volume", "delete", "base", "--now", "--deferred", "--yes")
+    b.script("location.hash = '#/volumes?offset=50'")
+    b.see("4 volumes with a total size")
+    b.see("1 to 4 of 4")
+    b.see("deleted, but still needed", "tbody")
+    c.tool("volume", "delete", "heir", "--now", "--yes")
+    b.see("1 to 2 of 2")
+
+
+def test_backups_follow(t, c, b):
+    """The open screen follows the backups and the prunes of a schedule, and knows its key."""
+    target, key = os.path.realpath(t.path("scheduled")), t.path("key")
+    with open(key, "w") as f:
+        f.write("a key of the backups, which is long enough")
+    os.chmod(key, 0o600)
+    c.create("logs", "1M")
+    options = "--keep", 1, "--keep-backups", 1, "--backup", target, "--key-file", key
+    c.tool("schedule", "set", "logs", "--every", "5s", *options)
+    open_volume(b, "logs")
+    b.see(target, ".last-backup")
+    b.press("Open target")
+    require(b.value("key_file") == key, "the dialog lacks the key of the target")
+    b.confirm("Open")
+
+    def shown():
+        return re.findall(r"logs@\S+", b.text("[aria-label='In the target'] td.text"))
+
+    first = wait_until("a backup is listed", shown, 60, 0.1)[0].split(",")[0]
+    wait_until("a newer one replaces it", lambda: shown() and first not in str(shown()), 60, 0.1)
+    c.tool("volume", "delete", "logs", "--now", "--yes")
+    b.change("Verify", {}, "Verify")
+    b.see("Verify all backups", "[aria-label=Jobs]")
+
+
+def test_hanging_target(c, b):
+    """The page cancels each listing that it leaves."""
+
+    def listings():
+        jobs = json.loads(c.call("GET", "/v1/backup-jobs")[1])
+        return [job["state"] for job in jobs if job["request"]["target"] == "s3://silent/qbd"]
+
+    b.press("Protection")
+    b.press("Backups")
+    b.change("Open a target", {"Target": "s3://silent/qbd"}, "Open")
+    for n_left in range(3):
+        wait_until("a listing hangs", lambda: listings() == ["canceled"] * n_left + ["running"])
+        b.press("Schedules")
+        wait_until("the listing ends", lambda: "running" not in listings())
+        b.press("Backups")
+    b.press("Overview")
+
+
+def test_access(c, b):
+    b.press("Settings")
+    fields = {"Name": "carol", "Password": PASSWORD, "Repeat it": PASSWORD}
+    b.change("Add user", fields, "Save")
+    require("carol" in names(c, "user"), "the user is missing")
+    b.change("Set password: carol", {"Password": "another one", "Repeat it": "another one"}, "Save")
+    b.change("Remove: carol", {}, "Remove")
+    require("carol" not in names(c, "user"), "the user still exists")
+
+    b.press("Create token")
+    b.press("Create")
+    b.see("only this once", "dialog")
+    b.confirm("Close")
+    for token in c.json("cluster", "token", "--list"):
+        b.change(f"Remove: {token['id']}", {}, "Remove")
+    b.see("There is no token")
+    require(not c.json("cluster", "token", "--list"), "a token is left")
 
 
 def test_phone(c, b):
@@ -298,19 +394,19 @@ def test_mishap(t, c, b):
     """A deleted volume comes back from the trash, and also from its backup."""
     t.write_random(c.create("mail", "4M"), "data", 4)
     open_volume(b, "mail")
-    change(b, "Back up", {"Target": t.path("backups ")}, "Back up")  # The page trims it.
+    b.change("Back up", {"Target": t.path("backups ")}, "Back up")  # The page trims it.
     b.see("Restore", "tbody button")
     b.press("Volumes")
     b.see(":", "tbody time")
     open_volume(b, "mail")
     b.see(os.path.realpath(t.path("backups")), ".last-backup")
-    change(b, "Open target", {}, "Open")
+    b.change("Open target", {}, "Open")
     b.see("Restore", "tbody button")
     open_volume(b, "mail")
-    change(b, "Delete", {"Type the volume's name to confirm": "mail"}, "Delete volume")
+    b.change("Delete", {'Type "mail" to confirm': "mail"}, "Delete volume")
     require("mail" not in names(c, "volume"), "the volume still exists")
     b.press("Trash")
-    change(b, "Undelete: mail", {}, "Undelete")
+    b.change("Undelete: mail", {}, "Undelete")
     b.see("mail", "h1")
     t.compare(c.uri_of("mail"), "data")
     b.press("Protection")
@@ -318,16 +414,25 @@ def test_mishap(t, c, b):
     (backup,) = json.loads(run([QBD, "backup", "list", t.path("backups"), "--json"]).stdout)
     c.tool("schedule", "set", "--template", "silver", "--every", "1d", "--keep", 1)
     b.press(f"Restore: {backup['name']}")
+    b.fill("Name of the new volume", "db")
+    b.press("Restore")
+    b.see("a volume has that name", "dialog")
+    b.require_quiet_console("/v1/backup-jobs .* 409")
     b.fill("Name of the new volume", "restored")
     b.script("document.querySelector('dialog[open] [name=schedule]').value = 'silver'")
-    confirm(b, "Restore")
+    b.confirm("Restore")
     wait_until("the restore ends", lambda: "restored" in names(c, "volume"), 60, 0.1)
     t.compare(c.uri_of("restored"), "data")
     require(c.json("schedule", "list")[0]["template"] == "silver", "the restore has no schedule")
     open_volume(b, "db")
     c.tool("volume", "delete", "mail", "restored", "--yes")
     b.press("Trash")
-    change(b, "Empty trash", {}, "Destroy all")
+    b.see("restored", "tbody")
+    b.press("Empty trash")
+    for name in "copy", "guest-1", "guest-2", "mail", "restored":
+        b.see(name, "dialog .chosen")
+    b.fill('Type "destroy 5" to confirm', "destroy 5")
+    b.confirm("Destroy all")
     b.see("The trash is empty")
     c.create("mail", "4M")  # A viewer finds it in the trash later.
     c.tool("volume", "delete", "mail", "--yes")
@@ -337,12 +442,12 @@ def test_mishap(t, c, b):
 
 def test_hosts(c, b):
     b.press("Hosts")
-    change(b, "Maintenance: host-2", {}, "Start maintenance")
+    b.change("Maintenance: host-2", {}, "Start maintenance")
     require(c.json("host", "list")[1]["maintenance"], "the host is not under maintenance")
-    change(b, "End maintenance: host-2", {}, "End maintenance")
-    change(b, "Drain: replica-3", {}, "Drain")
+    b.change("End maintenance: host-2", {}, "End maintenance")
+    b.change("Drain: replica-3", {}, "Drain")
     b.see("cannot move", "tbody")  # There is no fourth disk.
-    change(b, "Use again: replica-3", {}, "Use again")
+    b.change("Use again: replica-3", {}, "Use again")
     require(c.json("disk", "list")[2]["state"] == "up", "the disk still drains")
     b.press("Events")
     b.see("took snapshot db@monday", "tbody")
@@ -353,12 +458,12 @@ def test_new_hosts(c, b):
     b.press("Hosts")
     b.press("Add disk")
     b.see("qbd disk add /dev/DRIVE", "dialog")
-    confirm(b, "Close")
+    b.confirm("Close")
     b.press("Add host")
     b.press("Create token")
     b.see("qbd cluster join ", "dialog code")
     require(len(c.json("cluster", "token", "--list")) == 1, "the command has no real token")
-    confirm(b, "Close")
+    b.confirm("Close")
 
 
 def test_event_filters(b):
@@ -404,7 +509,7 @@ def test_settings(c, b):
         b.press("Change settings")
         b.see("require-tls", "dialog")
         b.script("document.querySelector('[name=require-tls]').value = arguments[0]", value)
-        confirm(b, "Save")
+        b.confirm("Save")
         b.see(f"require-tls\t{value}", "tbody")
         open_volume(b, "db")
         b.see("192.0.2.0/24" if offers_plain else "needs a certificate", ".connect")
@@ -538,8 +643,14 @@ def test_read_only(c, b, page):
         require(not buttons, f"a read-only login sees the buttons {buttons}")
         require(b.count(".select") == 0, "a read-only login can select volumes")
 
+    b.script("import('/assets/dialog.js').then((m) => m.toast('error', 'A secret has failed.'))")
+    b.press("Volumes")
+    b.see("A secret", "#toasts")
     b.press("Log out")
     b.see("Log in to qbd")
+    require(
+        not b.text("#toasts") and "#" not in b.driver.current_url, "the session has left traces"
+    )
     log_in(b, "bob")
     texts = "healthy", "replica-3", "vol0", "mail", "restored", "heal-after"
     for section, text in zip(SECTIONS, texts, strict=True):
@@ -607,6 +718,13 @@ def test_lost_manager(c, b):
 
 
 def scenario(t):
+    # The managers take this server for S3. It never answers.
+    silent = socket.create_server(("127.0.0.1", 0))
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
+    os.environ.update(AWS_ENDPOINT_URL=f"http://127.0.0.1:{silent.getsockname()[1]}", no_proxy="*")
+    os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
+
     c = t.cluster()
     c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M", "--no-polling")
     add_user(c, "alice", PASSWORD)
@@ -629,7 +747,12 @@ def scenario(t):
         test_detach(c, b)
         test_selection(c, b)
         test_mishap(t, c, b)
+        test_conflict(c, b)
+        test_hidden(c, b)
+        test_backups_follow(t, c, b)
+        test_access(c, b)
         test_phone(c, b)
+        test_hanging_target(c, b)
         say("the daily actions work")
         test_charts(t, c, b)
         test_failure(c, b)

@@ -16,7 +16,7 @@ def submit(browser, button, confirm, result, fields={}, choices={}):
     for label, text in fields.items():
         browser.fill(label, text)
     for name, value in choices.items():
-        browser.script(f"document.querySelector('select[name={name}]').value = '{value}'")
+        browser.choose(name, value)
     browser.press(confirm)
     browser.see(result)
 
@@ -44,8 +44,17 @@ def scenario(t):
         submit(browser, "Add site", "Add", "The site a was added", {"Name": "a", "Token": token})
         submit(browser, "Change: a", "Save", "The site a was saved", {"Limit per second": "50M"})
         require(b.json("site", "list")[0]["rate_bytes"] == 50 << 20, "the site has no limit")
-        fields = {"Volumes": "db", "Other site": "a", "Replicas of new secondaries": "1"}
-        submit(browser, "Add mirror", "Save", "Secondary", fields, {"direction": "from"})
+        browser.see("50 MiB/s")
+        browser.press("Change: a")
+        require(browser.value("rate") == "50M", "the limit has another form than it was typed in")
+        browser.press("Cancel")
+        fields = {"Volumes": "db", "Other site": "a", "Interval": "5s"}
+        choices = {"direction": "from", "replicas": "1"}
+        submit(browser, "Add mirror", "Save", "Secondary", fields, choices)
+        require(b.mirror()["every_seconds"] == 5, "the mirror has another interval")
+        a.catch_up()
+        a.qbd("mirror", "add", "db", "--to", "b", "--every", "9s", "--yes")
+        browser.see("9s", "td.number")
         submit(browser, "Promote: db", "Promote", "site a is not demoted")
         a.qbd("mirror", "demote", "db")
         browser.press("Promote all")

@@ -35,6 +35,11 @@ USE = """
     }
     return true;"""
 
+CHOOSE = """
+    const [name, value] = arguments;
+    const list = document.querySelector(`dialog[open] select[name=${name}]`);
+    return list && Object.assign(list, { value }).value === value;"""
+
 # The timer and the frame let the page draw the answer first.
 NEXT_POLL = """
     const done = arguments[0];
@@ -107,6 +112,9 @@ class Chromium:
     def see(self, text, selector="body"):
         wait_until(f"{selector} shows '{text}'", lambda: text in self.text(selector), 60, 0.1)
 
+    def miss(self, text, selector="body"):
+        wait_until(f"{selector} lacks '{text}'", lambda: text not in self.text(selector), 60, 0.1)
+
     def use(self, selector, label, text):
         """Waits for an element with this text or label. An open dialog hides all others."""
         wait_until(f"'{label}' exists", lambda: self.script(USE, selector, label, text), 60, 0.1)
@@ -116,6 +124,26 @@ class Chromium:
 
     def fill(self, label, text):
         self.use("input", label, text)
+
+    def choose(self, name, value):
+        """Sets the list with this name in the open dialog."""
+        wait_until(f"{name} offers '{value}'", lambda: self.script(CHOOSE, name, value), 60, 0.1)
+
+    def confirm(self, label):
+        self.press(label)
+        wait_until("the dialog closes", lambda: self.count("dialog") == 0, 60, 0.1)
+
+    def change(self, button, fields, confirmation):
+        self.press(button)
+        for label, text in fields.items():
+            self.fill(label, text)
+        self.confirm(confirmation)
+
+    def value(self, name):
+        """Waits for the field with this name in a dialog, and returns its text."""
+        selector = f"dialog[open] [name={name}]"
+        wait_until(f"the field {name} exists", lambda: self.count(selector), 60, 0.1)
+        return self.script("return document.querySelector(arguments[0]).value", selector)
 
     def type(self, keys):
         """Sends real keys to the element that has the focus."""
