@@ -95,6 +95,7 @@
 #define DO_GIVE_UP_VOLUME REMEDY("give_up_volume %s %" PRIu64)
 #define DO_DELETE_SNAPSHOT REMEDY("delete_snapshot %s %s %" PRIu64)
 #define DO_DELETE_ORPHAN REMEDY("delete_orphan %" PRIu64)
+#define DO_CREATE_TEMPLATE REMEDY("create_template %s")
 #define DO_HAND_TO_CSI REMEDY("set_property %s csi on")
 
 /* Actions that need a shell on a host. */

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/api/remedy.h"
 #include "base/proto/pause.h"
 #include "base/util/must.h"
 #include "manager/control/rules.h"
@@ -147,8 +148,8 @@ static int check_disks(struct change *c, bool counts_silence)
     if (!failed || membership_has_quorum(ms, n_left))
         return 0;
     return change_refuse(c, -EHOSTDOWN,
-                         "volume %s has no majority of its replicas, because disk %s %s; bring "
-                         "its disks back (see `qbd status`)",
+                         "volume %s has no majority of its replicas, because disk %s %s; bring its "
+                         "disks back (" SEE_STATUS ")",
                          group_name(c->group).s, failed->node.name,
                          failed->up ? "hangs" : "is down");
 }
@@ -524,7 +525,8 @@ static void on_background_done(struct change *c, int err)
     if (err != 0 && err != -ECANCELED) {
         g->retry_ns = manager_now(m) + manager_backoff_ns(m, g->settled_ns);
         if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
-            log_info("volume %s: a change has to wait: %s", group_name(g).s, c->why.text);
+            log_info("volume %s: a change has to wait: %s", group_name(g).s,
+                     remedy_as_commands(c->why.text).text);
     }
 
     free(b);

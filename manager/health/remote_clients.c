@@ -57,7 +57,7 @@ static void name_remote_clients(const struct daemon_status *s, struct health_cli
 void health_name_local_client(const struct local_client *c, struct health_clients *all)
 {
     if (c->kind == LOCAL_DEVICE)
-        health_name_client(c->volume, c->writes, "the device with a short --fail-after",
+        health_name_client(c->volume, c->writes, "the device with a short fail-after time",
                            "if its front end is away for that time", all);
     else if (c->kind == LOCAL_ATTACHMENT)
         health_name_client(c->volume, c->writes, "the client of the attachment's socket",

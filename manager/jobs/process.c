@@ -214,7 +214,7 @@ static void explain(const struct child *c, const struct child_failure *failure, 
     else if (failure->action == at_config)
         why_set(why,
                 "the directory %s has no backups; mount its file system on the host of each "
-                "manager, or start the target anew with qbd backup create --force",
+                "manager, or start the target anew with a forced `qbd backup create`",
                 c->directory);
     else if (failure->action == at_key_file)
         why_set(why,

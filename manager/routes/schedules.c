@@ -155,8 +155,7 @@ static json_t *describe(struct api_request *rq, const struct managed_volume *v,
     }
 
     api_fail(rq, 404, "not_found",
-             "the volume %s has no schedule with the name %s; `qbd schedule list` shows the names "
-             "for --name",
+             "the volume %s has no schedule with the name %s; " SEE_SCHEDULES " for their names",
              managed_name(v), requested_name(rq));
     return NULL;
 }
@@ -413,9 +412,7 @@ static json_t *request_template(struct api_request *rq)
     json_t *template = template_describe(rq->catalog, rq->argument);
     if (!template)
         api_fail(rq, 404, "not_found",
-                 "there is no schedule template with the name %s; see `qbd schedule list "
-                 "--templates`",
-                 rq->argument);
+                 "there is no schedule template with the name %s; " SEE_TEMPLATES, rq->argument);
     return template;
 }
 

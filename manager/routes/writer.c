@@ -16,7 +16,7 @@ int writer_yield_to_host(struct change *c, struct label *label, const char *host
     if (!writer_equal(&lock.writer, &own) && !writer_equal(&lock.writer, &loopback) && !has_address)
         return change_refuse(c, -EPERM,
                              "it is in use by %s, which has the writer's lock; disconnect that "
-                             "machine first, or use --force if it is dead",
+                             "machine first, or " DO_FORCE " if it is dead",
                              lock.writer.name);
 
     /* The holder refuses the new token if the host's own client is still connected. */

@@ -120,7 +120,7 @@ static void on_done(struct change *c, int err)
         v->claim.check_ns = manager_now(m) + m->timing.command_ns;
         if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
             log_info("volume %s: the deletion of its claim has to wait: %s", managed_name(v),
-                     c->why.text);
+                     remedy_as_commands(c->why.text).text);
     }
 
     free(c);

@@ -2,6 +2,8 @@
 /* See encryption.h. */
 #include "manager/schedule/encryption.h"
 
+#include "base/api/remedy.h"
+
 #include "manager/jobs/launcher.h"
 #include "manager/schedule/template.h"
 
@@ -44,8 +46,8 @@ enum encryption_choice encryption_take_choice(const struct catalog *c, json_t *r
         return ENCRYPTION_CHOSEN;
 
     why_set(why,
-            "this cluster has not used %.500s yet, so choose whether its backups are encrypted: "
-            "give a key with --key-file, or add --no-encryption",
+            "this cluster has not used %.500s yet, so choose whether its backups are "
+            "encrypted: " DO_GIVE_KEY ", or " DO_SKIP_ENCRYPTION,
             target);
     return ENCRYPTION_NOT_CHOSEN;
 }

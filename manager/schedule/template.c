@@ -2,6 +2,8 @@
 /* See template.h. */
 #include "manager/schedule/template.h"
 
+#include "base/api/remedy.h"
+
 #include <inttypes.h>
 
 static bool follows(const struct schedule *s, const struct template_record *template)
@@ -83,8 +85,8 @@ json_t *template_apply(const struct catalog *c, const char *name, const struct s
     if (template.exists)
         return apply(&template, old, now_s, random, why);
     why_set(why,
-            "there is no schedule template with the name %s; see `qbd schedule list --templates`, "
-            "or create it with `qbd schedule set --template %s`",
+            "there is no schedule template with the name %s; " SEE_TEMPLATES
+            ", or " DO_CREATE_TEMPLATE,
             name, name);
     return NULL;
 }

@@ -124,7 +124,7 @@ def connect_as_device(host, volume, options=""):
 def a_kept_device_only_pauses(a, b):
     say("the clients are kept devices")
     impatient = connect_as_device(b, "impatient", "+fail-after=29")
-    expect_refusal(a, b, "the device with a short --fail-after (volume impatient)")
+    expect_refusal(a, b, "the device with a short fail-after time (volume impatient)")
     impatient.shutdown()
 
     devices = [connect_as_device(b, "kept"), connect_as_device(b, "patient", "+fail-after=30")]
