@@ -100,8 +100,8 @@ int clones_refuse(struct change *c, const struct snapshot_row *only)
         return 0;
 
     return change_refuse(c, -EMLINK,
-                         "the clone%s %s need%s it; flatten or delete %s first, or use --deferred "
-                         "to hide it now and free it with the last clone",
+                         "the clone%s %s need%s it; flatten or delete %s first, or " DO_DEFER
+                         " to hide it now and free it with the last clone",
                          n > 1 ? "s" : "", text, n > 1 ? "" : "s", n > 1 ? "them" : "that clone");
 }
 
@@ -187,7 +187,7 @@ static void on_upkeep_done(struct change *c, int err)
         origin->upkeep_ns = manager_now(m) + manager_backoff_ns(m, origin->first.settled_ns);
         if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
             log_info("volume %s: a change for its clones has to wait: %s", managed_name(origin),
-                     c->why.text);
+                     remedy_as_commands(c->why.text).text);
     }
 
     free(u);

@@ -175,7 +175,7 @@ static int admit_flatten(struct change *c)
     if (!lack.disk)
         return 0;
     return change_refuse(c, -ENOSPC,
-                         "that may need up to %s, and %s; free space, or use --force and let it "
+                         "that may need up to %s, and %s; free space, or " DO_FORCE " and let it "
                          "wait if the disks fill up",
                          units_size(need.peak_bytes).s, admission_explain(lack).text);
 }

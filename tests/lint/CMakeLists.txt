@@ -10,8 +10,8 @@ function(lint name)
 endfunction()
 
 foreach(name advice errors exemptions failure_table format javascript javascript_types line_length
-    links names nbd_rules old_files page_routes perl python python_format python_types shell units
-    workflows)
+    links names nbd_rules old_files page_routes perl python python_format python_types remedies
+    shell units workflows)
   lint(${name} ${CMAKE_SOURCE_DIR})
 endforeach()
 lint(layers ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} ${CMAKE_NM})
