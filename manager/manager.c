@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
+#include "manager/jobs/rollback.h"
 #include "manager/listener.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/claims.h"
@@ -35,6 +36,8 @@ static void on_tick(struct manager *m)
         return;
 
     scheduler_tick(m->scheduler);
+    list_jobs_tick(m);
+    rollback_announce_ends(m);
     claims_tick(m);
     mirrors_tick(m->mirrors);
     admission_tick(m);
@@ -48,6 +51,7 @@ static void on_tick(struct manager *m)
 static void on_term_end(struct manager *m)
 {
     operations_abort(m);
+    list_jobs_abort(m);
     scheduler_abort(m->scheduler);
     mirrors_abort(m->mirrors);
     observer_end(m);
@@ -70,9 +74,11 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .loopback_page = o->loopback_page,
                           .in_pod = o->in_pod,
                           .on_term_begin = observer_begin,
+                          .submit = router_submit,
                           .on_tick = on_tick,
                           .on_term_end = on_term_end};
     list_init(&m->operations);
+    list_init(&m->list_jobs);
 
     int err = manager_listen(m, o->listen ? o->listen : o->self.address);
     if (err < 0) {

@@ -10,11 +10,15 @@
 #define HEX_8 "????????"
 #define BACKUP_ID_CHECK_BYTES 4u
 
-static const char *const names[N_SNAPSHOT_KINDS] = {
-    [KIND_USER] = "user",           [KIND_SCHEDULE] = "schedule",
-    [KIND_CSI_GROUP] = "csi_group", [KIND_BACKUP] = "backup",
-    [KIND_EXPORT] = "export",       [KIND_CSI_CLONE] = "csi_clone",
-    [KIND_MIRROR] = "mirror",       [KIND_MIRROR_PARTIAL] = "mirror_partial"};
+static const char *const names[N_SNAPSHOT_KINDS] = {[KIND_USER] = "user",
+                                                    [KIND_SCHEDULE] = "schedule",
+                                                    [KIND_CSI_GROUP] = "csi_group",
+                                                    [KIND_BACKUP] = "backup",
+                                                    [KIND_EXPORT] = "export",
+                                                    [KIND_CLONE] = "clone",
+                                                    [KIND_CSI_CLONE] = "csi_clone",
+                                                    [KIND_MIRROR] = "mirror",
+                                                    [KIND_MIRROR_PARTIAL] = "mirror_partial"};
 
 /* In `form`, # stands for a decimal digit, and ? stands for a hexadecimal one. */
 static bool has_form(const char *name, const char *form)
@@ -56,6 +60,8 @@ enum snapshot_kind snapshot_kind_of(const struct snapshot_row *row)
         return KIND_SCHEDULE;
     if (has_form(row->name, SNAPSHOT_EXPORT_PREFIX HEX_8))
         return KIND_EXPORT;
+    if (has_form(row->name, SNAPSHOT_CLONE_PREFIX HEX_8 HEX_8))
+        return KIND_CLONE;
     if (has_form(row->name, SNAPSHOT_CSI_GROUP_PREFIX HEX_8 HEX_8))
         return KIND_CSI_GROUP;
     if (has_form(row->name, SNAPSHOT_CSI_CLONE_PREFIX HEX_8 HEX_8))

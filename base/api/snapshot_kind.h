@@ -11,6 +11,7 @@
 #define SNAPSHOT_SCHEDULE_PREFIX "auto-"
 #define SNAPSHOT_BACKUP_PREFIX "backup-"
 #define SNAPSHOT_EXPORT_PREFIX "backup-export-"
+#define SNAPSHOT_CLONE_PREFIX "clone-"
 #define SNAPSHOT_CSI_GROUP_PREFIX "csi.group-"
 #define SNAPSHOT_CSI_CLONE_PREFIX "csi.clone-"
 
@@ -21,6 +22,7 @@ enum snapshot_kind {
     /* qbd takes the following kinds for its own work, and deletes them when that has ended. */
     KIND_BACKUP,
     KIND_EXPORT,
+    KIND_CLONE,
     KIND_CSI_CLONE,
     KIND_MIRROR,
     KIND_MIRROR_PARTIAL,

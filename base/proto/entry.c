@@ -70,6 +70,9 @@ static bool base_is_valid(const struct label *l)
 
 static bool rewrite_is_valid(const struct label *l)
 {
+    if ((l->closed_by_job || l->left_incomplete) && l->level < ROLLBACK_JOB_LEVEL)
+        return false;
+
     return l->rollback_state <= ROLLBACK_NO_SPACE &&
            (l->rewrite == LABEL_REWRITE_ROLLBACK ? l->rollback_to > 0
                                                  : l->rewrite <= LABEL_REWRITE_FLATTEN);

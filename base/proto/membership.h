@@ -228,11 +228,15 @@ struct label {
     struct clone_base base;
     /* The slot of the snapshot of the current or last rollback, and the last slot before it. */
     uint64_t rollback_to, rollback_from;
-    uint32_t table_version;   /* Counts the changes of the group's table (base/proto/table.h). */
-    uint8_t rewrite;          /* enum label_rewrite */
-    uint8_t rollback_state;   /* enum rollback_state */
-    uint8_t n_data_fragments; /* STRIPE_BLOCKS in a coded group, or else 0. It never changes. */
-    uint8_t mirror_role;      /* enum mirror_role (base/proto/mirror.h) */
+    uint32_t table_version;     /* Counts the changes of the group's table (base/proto/table.h). */
+    uint8_t rewrite;            /* enum label_rewrite */
+    uint8_t rollback_state : 6; /* enum rollback_state */
+    /* The next two bits need ROLLBACK_JOB_LEVEL. With the first one, the job that rolls back a list
+     * keeps clients out, also before and after the volume's own rewrite. */
+    uint8_t closed_by_job : 1;
+    uint8_t left_incomplete : 1; /* See label_has_half_rollback(). */
+    uint8_t n_data_fragments;    /* STRIPE_BLOCKS in a coded group, or else 0. It never changes. */
+    uint8_t mirror_role;         /* enum mirror_role (base/proto/mirror.h) */
     union {
         uint64_t rollback_room_bytes; /* For the check: the disks' free space, or 0 to ignore it. */
         uint64_t rollback_need_bytes; /* With ROLLBACK_NO_SPACE. */
@@ -264,6 +268,29 @@ static_assert(sizeof(struct label) == 2720, "label has no padding");
 
 /* The level of a label that uses no later format. It is independent of the cluster's level. */
 #define LABEL_BASE_LEVEL 1u
+
+/* The level of the jobs that roll back and clone lists, and of their bits in the label. */
+#define ROLLBACK_JOB_LEVEL 3u
+
+/* Returns true if a rollback keeps all clients out. */
+static inline bool label_is_rolling_back(const struct label *l)
+{
+    return l->rewrite == LABEL_REWRITE_ROLLBACK || l->closed_by_job;
+}
+
+/* Returns true if a canceled rollback has changed a part of the volume, or other volumes of its
+ * list. That lasts until a rollback finishes, or until an operator accepts the contents. */
+static inline bool label_has_half_rollback(const struct label *l)
+{
+    return l->rollback_state == ROLLBACK_PARTIAL || l->left_incomplete;
+}
+
+static inline void label_accept_half_rollback(struct label *l)
+{
+    l->left_incomplete = false;
+    if (l->rollback_state == ROLLBACK_PARTIAL)
+        l->rollback_state = ROLLBACK_NONE;
+}
 
 /* The erasure code (docs/internals/erasure.md). */
 #define ERASURE_LEVEL 2u

@@ -124,7 +124,7 @@ uint32_t label_conditions(const struct label *l)
         [IS_DEMOTED] = l->mirror_role == MIRROR_DEMOTED,
         [IS_RECEIVING] = l->mirror_role == MIRROR_RECEIVING,
         [IS_COMPLETE] = l->mirror_role == MIRROR_COMPLETE,
-        [IS_ROLLING_BACK] = l->rewrite == LABEL_REWRITE_ROLLBACK,
+        [IS_ROLLING_BACK] = label_is_rolling_back(l),
         [IS_FLATTENING] = l->rewrite == LABEL_REWRITE_FLATTEN,
         [IS_ATTACHED] = l->attached_to[0],
         [IS_SHARED] = !l->attached_to[0] && label_next_attachment(l, &first),
@@ -219,7 +219,11 @@ static uint32_t rewrite_actions(const struct label *a, const struct label *b, st
         actions = ACTION_ROLL_BACK;
     else if (DIFFERS(rewrite))
         actions = b->rewrite == LABEL_REWRITE_FLATTEN ? ACTION_FLATTEN : ACTION_CANCEL;
+    if (a->closed_by_job != b->closed_by_job)
+        actions |= b->closed_by_job ? ACTION_ROLL_BACK : ACTION_CANCEL;
 
+    rest->closed_by_job = b->closed_by_job;
+    rest->left_incomplete = b->left_incomplete;
     TAKE(rewrite);
     TAKE(rollback_to);
     TAKE(rollback_room_bytes);
@@ -233,7 +237,7 @@ static void take_bookkeeping(const struct label *b, struct label *rest)
     TAKE(span);
     TAKE(table_version);
     TAKE(rollback_from);
-    TAKE(rollback_state);
+    rest->rollback_state = b->rollback_state;
     TAKE(change_number);
     TAKE(unsettled_from);
     TAKE(handled_recoveries);

@@ -83,6 +83,12 @@ static inline const char *json_text(const json_t *object, const char *key)
     return text ? text : "";
 }
 
+static inline const char *json_text_at(const json_t *array, size_t i)
+{
+    const char *text = json_string_value(json_array_get(array, i));
+    return text ? text : "";
+}
+
 static inline bool json_text_is(const json_t *object, const char *key, const char *text)
 {
     return strcmp(json_text(object, key), text) == 0;

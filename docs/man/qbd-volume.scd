@@ -22,8 +22,9 @@ The sector size is chosen by *create*. *set* can correct it while the volume has
 client and no mirror. That converts no data, so the size must be the one for which the file system
 or partition table was made. It also applies to the snapshots, but not to existing clones.
 
-Run these commands on a storage host. All except *show* need a manager. A move, a flatten and a
-rollback continue if you interrupt the command.
+Run these commands on a storage host. All except *show* need a manager. A move, a flatten, a
+rollback and a clone continue if you interrupt the command. A list is rolled back or cloned as a
+whole. That needs format level 3, and so does a clone without @NAME.
 
 *delete*, *rollback* and *resize --shrink* destroy data, and ask for confirmation. Until the setting
 *keep-trash* runs out or a disk needs the space, *undelete* undoes a deletion without *--now*.

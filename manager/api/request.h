@@ -64,6 +64,7 @@ struct api_request {
     /* The event log leaves the request out. A handler sets it if the request has changed
      * nothing. */
     bool without_event;
+    bool is_of_job; /* A job of this manager sends it (manager/jobs/calls.h). */
     struct api_password password;
     /* Called exactly once, possibly from inside router_submit(). The callee then owns the response.
      */

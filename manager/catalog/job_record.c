@@ -7,7 +7,8 @@
 #include "base/util/text.h"
 
 /* A running job leaves this much of its block for its kind, its last state and its error. */
-#define RESERVED_BYTES 400u
+#define RESERVED_BYTES 300u
+#define GROWTH_BYTES 100u /* A new job also leaves this much for its progress. */
 
 const char *const job_type_names[] = {[JOB_TYPE_BACKUP] = "backup",
                                       [JOB_TYPE_ROLLBACK] = "rollback",
@@ -70,10 +71,11 @@ int job_record_save(struct catalog *c, const char *key, const struct job_record 
 {
     json_auto_t *whole = fields_encode(job_record_fields, record);
     size_t n_bytes = json_dumpb(whole, NULL, 0, JSON_COMPACT);
-    if (record->state == JOB_RUNNING && n_bytes > BLOCK_SIZE - RESERVED_BYTES)
+    struct job_record stored = job_record_get(c, key);
+    size_t reserved_bytes = RESERVED_BYTES + (stored.exists ? 0 : GROWTH_BYTES);
+    if (record->state == JOB_RUNNING && n_bytes > BLOCK_SIZE - reserved_bytes)
         return -EMSGSIZE;
 
-    struct job_record stored = job_record_get(c, key);
     stored.id = record->id; /* The catalog sets the key itself. */
     return catalog_update(c, JOB_KIND, key, fields_diff(job_record_fields, &stored, record));
 }

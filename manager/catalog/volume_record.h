@@ -68,6 +68,7 @@ struct volume_record {
     enum health_level health; /* The level that the last event has announced. */
     struct reservation reservation;
     struct last_backup last_backup;
+    uint64_t watched_rollback; /* The rollback_from of a rollback whose end needs an event, or 0. */
 
     /* For a secondary. See manager/control/mirror.h. */
     enum mirror_pause mirror_pause;

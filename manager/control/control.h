@@ -242,6 +242,8 @@ struct term {
     uint64_t shortage_since_ns; /* Since when the next early purge has been due, or 0. */
 };
 
+struct api_request;
+
 struct manager {
     struct reactor *reactor;
     struct book *book;
@@ -282,7 +284,8 @@ struct manager {
     struct logins *logins;
     const char *loopback_page;
     bool in_pod;
-    struct list operations;
+    struct list operations, list_jobs;
+    void (*submit)(struct manager *m, struct api_request *rq); /* router_submit() */
     bool founding;
     const struct api_route *routes; /* The last one has no path. */
     struct pki_authority authority; /* As in struct manager_options. */

@@ -268,7 +268,7 @@ bool rule_may_open_elsewhere(const struct managed_group *g)
 
     /* A volume that is being rolled back has no clients to fence, and a recovery fences them
      * anyway. */
-    if (managed_label(v)->rewrite == LABEL_REWRITE_ROLLBACK || rule_awaits_fence(g))
+    if (label_is_rolling_back(managed_label(v)) || rule_awaits_fence(g))
         return true;
 
     uint64_t wait_ns = m->timing.reopen_ns;

@@ -319,8 +319,6 @@ static json_t *encode_summary(uint64_t id, struct volume_summary s)
 static json_t *summarize(const struct health_input *in, const struct inventory_group *g,
                          const struct verdict *v)
 {
-    static const char *const job[] = {
-        [LABEL_REWRITE_FLATTEN] = "flatten", [LABEL_REWRITE_ROLLBACK] = "rollback"};
     const struct label *label = &g->membership.label;
     struct inventory_space space = inventory_volume_space(in->inventory, g);
 
@@ -334,7 +332,9 @@ static json_t *summarize(const struct health_input *in, const struct inventory_g
         .is_hidden = label->flags & LABEL_HIDDEN,
         .attached_to = label->attached_to,
         .holder = v->leased ? v->holder : NULL,
-        .job = label->rewrite < ARRAY_LEN(job) ? job[label->rewrite] : NULL,
+        .job = label_is_rolling_back(label)              ? "rollback"
+               : label->rewrite == LABEL_REWRITE_FLATTEN ? "flatten"
+                                                         : NULL,
     };
     return encode_summary(g->id, summary);
 }

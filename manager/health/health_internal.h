@@ -232,4 +232,8 @@ static inline struct host_record health_host_record(const struct health_input *i
     return host_record_decode(json_object_get(in->host_records, host));
 }
 
+/* ---- rollback.c ---- */
+
+void health_check_half_rollback(const struct inventory_group *g, struct problems *p);
+
 #endif

@@ -91,7 +91,7 @@ static void count_snapshots(const struct health_input *in, struct totals *t,
     t->n_hidden_snapshots += health_count_hidden_snapshots(in, g);
     t->n_clones += label->base.group != 0;
     t->n_hidden += hidden;
-    t->n_rollbacks += label->rewrite == LABEL_REWRITE_ROLLBACK;
+    t->n_rollbacks += label_is_rolling_back(label);
 
     /* Only the table says which snapshots still wait for other parts of the volume. */
     if (!label->unsettled_from)

@@ -272,8 +272,9 @@ static void check_rewrite(const struct health_input *in, const struct verdict *v
                           struct problems *p)
 {
     const struct label *l = &v->group->membership.label;
-    const char *why = l->rewrite ? health_facts(in, v->group->id).rewrite_obstacle : NULL;
-    const char *verb = l->rewrite == LABEL_REWRITE_ROLLBACK ? "rollback" : "flatten";
+    const char *why =
+        l->rewrite || l->closed_by_job ? health_facts(in, v->group->id).rewrite_obstacle : NULL;
+    const char *verb = label_is_rolling_back(l) ? "rollback" : "flatten";
 
     if (why)
         problems_add(p, HEALTH_ERROR, "job_stalled", "",
@@ -538,9 +539,9 @@ void health_check_volume(const struct health_input *in, const struct inventory_g
     }
 
     /* A stalled rewrite leaves the volume available, unless a rollback keeps clients out. */
-    bool serves =
-        p->volume_level < HEALTH_ERROR && g->membership.label.rewrite != LABEL_REWRITE_ROLLBACK;
+    bool serves = p->volume_level < HEALTH_ERROR && !label_is_rolling_back(&g->membership.label);
     check_rewrite(in, v, p);
+    health_check_half_rollback(g, p);
     health_check_attachments(in, g, p); /* Other hosts could still use the volume. */
     v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;
 

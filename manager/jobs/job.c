@@ -154,6 +154,13 @@ void jobs_forget_ended(struct catalog *c)
             ;
 }
 
+bool job_is_visible(const struct job_record *record, const struct api_request *rq)
+{
+    struct job_record own = job_prepare(record->type, record->id, rq);
+    return !own.by_client || (record->by_client && strcmp(record->user, own.user) == 0 &&
+                              strcmp(record->host, own.host) == 0);
+}
+
 json_t *job_describe(const struct job_record *record)
 {
     return json_pack(

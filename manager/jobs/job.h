@@ -34,6 +34,8 @@ void job_end(struct reactor *r, struct catalog *c, const char *id, enum job_stat
 /* Deletes the records of the oldest ended jobs beyond JOBS_ENDED_MAX. */
 void jobs_forget_ended(struct catalog *c);
 
+/* Returns true if the caller may read the job. Only an operator sees the jobs of others. */
+bool job_is_visible(const struct job_record *record, const struct api_request *rq);
 /* Returns a JobRecord (openapi.json). */
 json_t *job_describe(const struct job_record *record);
 

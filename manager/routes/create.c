@@ -12,6 +12,7 @@
 #include "base/proto/disk_class.h"
 #include "base/proto/draft.h"
 #include "base/util/units.h"
+#include "manager/jobs/clone.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/template.h"
 
@@ -261,13 +262,13 @@ static void answer_for_existing(struct creation *c, const struct managed_volume 
                         v->id);
     else if (v->orphan)
         operation_fail(&c->op, 409, "name_taken",
-                       "an orphan with the id %" PRIu64 " has this name; see `qbd status`", v->id);
+                       "an orphan with the id %" PRIu64 " has this name; " SEE_STATUS, v->id);
     else if (v->record.state != RECORD_LIVE || v->n_operations || ms->label.state != LABEL_LIVE ||
              strcmp(managed_name(v), c->first.label.name) != 0)
         operation_retry(&c->op, begin, "an earlier request for this name is not finished");
     else if (ms->n_voters == 0)
         operation_fail(&c->op, 409, "name_taken",
-                       "a volume with this name exists, but no disk reports it; see `qbd status`");
+                       "a volume with this name exists, but no disk reports it; " SEE_STATUS);
     else if (!is_same_kind(c, &ms->label))
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name already exists; choose another name");
@@ -318,6 +319,11 @@ static void begin(struct operation *op)
 
     if (existing) {
         answer_for_existing(c, existing);
+        return;
+    }
+    if (clone_reserves_name(m, c->first.label.name)) {
+        operation_fail(op, 409, "name_taken",
+                       "a job is creating a clone with this name; choose another name");
         return;
     }
 
@@ -408,7 +414,7 @@ static void choose_base(struct operation *op)
     else if (managed_label(origin)->level > LEVEL_MAX)
         operation_fail(op, 409, "refused", "its origin is too new for this manager; upgrade qbd");
     else if (depth == 0)
-        operation_fail(op, 503, "unavailable", "no disk reports a base of %s; see `qbd status`",
+        operation_fail(op, 503, "unavailable", "no disk reports a base of %s; " SEE_STATUS,
                        managed_name(origin));
     else if (depth > CLONE_DEPTH_MAX)
         operation_fail(
@@ -442,7 +448,7 @@ static void start_clone(struct creation *c, json_t *from)
         operation_fetch_snapshots(&c->op, origin, false, choose_base);
     else
         operation_fail(&c->op, 404, "not_found",
-                       "there is no volume with the id %.64s; see `qbd volume list`", id);
+                       "there is no volume with the id %.64s; " SEE_VOLUMES, id);
 }
 
 void route_create_volume(struct api_request *rq)
@@ -456,7 +462,7 @@ void route_create_volume(struct api_request *rq)
             rq, PROPERTY_AT_CREATION, from ? "{ss s?I so s?b}" : "{ss sI s?o s?b}", "name", &name,
             "size_bytes", &size_bytes, "from", &from, "force", &(int){0}))
         return;
-    if (!volumes_check_name(rq, name, !from))
+    if (!volumes_check_name(rq, name, !from || rq->is_of_job))
         return;
     if (has_size && !volumes_check_size(rq, size_bytes))
         return;

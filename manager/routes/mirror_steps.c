@@ -129,6 +129,7 @@ static int take_diverged(struct change *c, struct membership *m)
 static int commit(struct change *c, struct membership *m)
 {
     m->label.mirror_role = MIRROR_COMPLETE;
+    label_accept_half_rollback(&m->label); /* The round has made the volume equal its primary. */
     return add_snapshot(c, MIRROR_OWNER_ROUND, "mirror");
 }
 

@@ -2,10 +2,10 @@
 /* The routes for the two rewrites of a volume: flatten and rollback. A request only puts the
  * rewrite into the label. Every holder of the volume continues it, and removes it when it is
  * done. */
-#include "base/proto/client_list.h"
 #include "base/proto/rollback_trial.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
+#include "manager/jobs/rollback.h"
 #include "manager/space/admission.h"
 #include "manager/routes/routes.h"
 
@@ -45,11 +45,12 @@ static void reply(struct operation *op, unsigned status)
     struct managed_volume *v = op->volume;
     const struct label *label = managed_label(v);
     enum label_rewrite kind = container_of(op, struct rewrite, op)->kind;
-    bool running = label->rewrite == kind;
+    bool running =
+        kind == LABEL_REWRITE_FLATTEN ? label->rewrite == kind : label_is_rolling_back(label);
 
     /* A rewrite that was canceled or has failed is neither running nor done. */
-    bool done =
-        kind == LABEL_REWRITE_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
+    bool done = kind == LABEL_REWRITE_FLATTEN ? !label->base.group
+                                              : label->rollback_state == ROLLBACK_DONE && !running;
     uint64_t total = running ? v->progress.total_bytes : 0;
     uint64_t left = total - min_u64(v->progress.done_bytes, total);
 
@@ -62,7 +63,7 @@ static void reply(struct operation *op, unsigned status)
               json_pack("{ss ss sb sb sI sI ss? so* ss*}", "id", group_key(v->id).text, "name",
                         label->name, "done", done, "running", running, "total_bytes",
                         (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
-                        running ? rule_rewrite_obstacle(v) : NULL, "rollback",
+                        label->rewrite == kind ? rule_rewrite_obstacle(v) : NULL, "rollback",
                         kind == LABEL_REWRITE_ROLLBACK ? describe_rollback(v) : NULL, "trial",
                         trial));
 }
@@ -92,33 +93,12 @@ static struct rewrite *start(struct api_request *rq, enum label_rewrite kind, co
 
 /* ---- room ---- */
 
-/* G5: the volumes of a list may share disks, so the needs that their trials have found add up. */
 static int check_room_for_list(struct change *c)
 {
     const struct rewrite *r = c->user;
-    struct job_need needs[SNAPSHOT_VOLUMES_MAX];
-    struct job job = {JOB_ROLLBACK, .needs = needs};
-    json_t *id;
-    size_t i;
-
-    json_array_foreach(r->volume_ids, i, id) {
-        struct managed_volume *v =
-            managed_peek(r->op.manager, group_key_parse(json_string_value(id)));
-        uint64_t need_bytes = v ? rollback_trial_need_bytes(managed_label(v)) : 0;
-        if (need_bytes > 0)
-            needs[job.n_needs++] = (struct job_need){v, .peak_bytes = need_bytes};
-    }
-
-    if (r->force || job.n_needs == 0)
-        return 0;
-
-    struct shortfall lack = admission_check(r->op.manager, &job);
-    if (!lack.disk)
-        return 0;
-    return change_refuse(c, -ENOSPC,
-                         "for the volumes of its list, %s; free space, or use `qbd volume clone`, "
-                         "which shares the snapshots' data",
-                         admission_explain(lack).text);
+    if (rollback_check_room(r->op.manager, r->volume_ids, r->force, false, &c->why) < 0)
+        return -ENOSPC;
+    return 0;
 }
 
 /* The holder counts the exact need, and refuses more than the room in the label. Without a trial,
@@ -202,10 +182,9 @@ static int begin_flatten(struct change *c, struct membership *m)
     }
 
     if (table_count_snapshots(c->group->volume->snapshots) > 0)
-        return change_refuse(c, -EINVAL,
-                             "its own snapshots need its base; delete them first (see `qbd "
-                             "snapshot list %s`)",
-                             m->label.name);
+        return change_refuse(
+            c, -EINVAL, "its own snapshots need its base; delete them first (" SEE_SNAPSHOTS ")",
+            m->label.name);
 
     m->label.rewrite = LABEL_REWRITE_FLATTEN;
     return admit_flatten(c);
@@ -232,6 +211,12 @@ static int begin_rollback(struct change *c, struct membership *m)
     if (r->token && label->token == r->token) /* An earlier attempt has taken effect. */
         return 0;
 
+    /* Only its job may roll back a volume of a list. */
+    if (label->closed_by_job) {
+        permit_explain(IS_ROLLING_BACK, label, &c->why);
+        return -EINPROGRESS;
+    }
+
     int err = permission_ask(c, label, ACTION_ROLL_BACK);
     if (err == 0)
         err = snapshots_find_for_edit(c, r->snapshot, &r->id, &row);
@@ -256,14 +241,10 @@ static int begin_rollback(struct change *c, struct membership *m)
         r->token = manager_draw_token(c->group->manager);
     r->token_slot = m->slot;
 
-    /* The new token fences all clients, because the volume's contents are about to change. */
-    label->rewrite = LABEL_REWRITE_ROLLBACK;
-    label->rollback_to = row->ref.at.slot;
-    label_reset_attachments(label, "", r->token);
-
-    label->rollback_room_bytes = r->trial   ? ROLLBACK_TRIAL
-                                 : r->force ? 0
-                                            : admission_room_for_rollback(c->group->volume, false);
+    uint64_t room_bytes = r->trial   ? ROLLBACK_TRIAL
+                          : r->force ? 0
+                                     : admission_room_for_rollback(c->group->volume, false);
+    rollback_begin(r->op.manager, label, row, r->token, room_bytes);
     if (!r->trial && !c->only_checks)
         reserve_for_rollback(c, label->rollback_room_bytes);
     return 0;
@@ -272,8 +253,10 @@ static int begin_rollback(struct change *c, struct membership *m)
 static void on_rollback_begun(struct operation *op)
 {
     const struct rewrite *r = container_of(op, struct rewrite, op);
-    if (!r->trial)
+    if (!r->trial) {
         log_info("volume %s is being rolled back to %s", managed_name(op->volume), r->snapshot);
+        rollback_watch(op->volume);
+    }
     reply_accepted(op);
 }
 
@@ -306,29 +289,80 @@ void route_rollback(struct api_request *rq)
 
 /* ---- cancellation ---- */
 
-static int end_rewrite(struct change *c, struct membership *m)
+static int end_flatten(struct change *c, struct membership *m)
 {
-    const struct rewrite *r = c->user;
-    if (m->label.rewrite == r->kind)
+    if (m->label.rewrite == LABEL_REWRITE_FLATTEN)
         m->label.rewrite = LABEL_REWRITE_NONE;
     return 0;
 }
 
-static void cancel(struct api_request *rq, enum label_rewrite kind, const char *action)
-{
-    struct rewrite *r = start(rq, kind, action);
-    if (r)
-        operation_change(&r->op, end_rewrite, reply_state);
-}
-
 void route_cancel_flatten(struct api_request *rq)
 {
-    cancel(rq, LABEL_REWRITE_FLATTEN, "stop flattening");
+    struct rewrite *r = start(rq, LABEL_REWRITE_FLATTEN, "stop flattening");
+    if (r)
+        operation_change(&r->op, end_flatten, reply_state);
+}
+
+static int end_rollback(struct change *c, struct membership *m)
+{
+    const struct rewrite *r = c->user;
+    struct label *label = &m->label;
+    if (label->closed_by_job && rollback_find_job(c->group->volume).exists)
+        return change_refuse(c, -EINVAL, "a job has just begun to roll it back; try again");
+
+    if (r->force && label_is_rolling_back(label))
+        return change_refuse(c, -EINVAL,
+                             "its contents can be accepted only after its rollback has ended; "
+                             "cancel that without force first");
+    if (r->force)
+        label_accept_half_rollback(label);
+
+    /* If the catalog has lost the job, nothing says how far the other volumes have come. */
+    rollback_open(label, true);
+    if (label->rewrite == LABEL_REWRITE_ROLLBACK)
+        label->rewrite = LABEL_REWRITE_NONE;
+    return 0;
+}
+
+/* The job opens all volumes of its list, also while some of them are unavailable. */
+static void cancel_after_job(struct operation *op)
+{
+    const struct rewrite *r = container_of(op, struct rewrite, op);
+    struct job_record job = rollback_find_job(op->volume);
+    if (!job.exists || r->force) {
+        operation_change(op, end_rollback, reply_state);
+        return;
+    }
+
+    if (!op->changed) {
+        if (!expect_verify(op->rq,
+                           expect_describe_volume(op->volume, &op->volume->first.membership)) ||
+            !jobs_ask_to_stop(op->rq, job.id))
+            return;
+        op->changed = true;
+        json_object_del(op->rq->query, "expect"); /* The job now changes the volume. */
+        operation_sync(op, cancel_after_job);
+    } else if (managed_label(op->volume)->closed_by_job) {
+        operation_retry(op, cancel_after_job, "its job has not opened it yet");
+    } else {
+        reply_state(op);
+    }
 }
 
 void route_cancel_rollback(struct api_request *rq)
 {
-    cancel(rq, LABEL_REWRITE_ROLLBACK, "cancel the rollback of");
+    bool accepts = request_has_flag(rq, "force");
+    struct rewrite *r = start(rq, LABEL_REWRITE_ROLLBACK,
+                              accepts ? "accept the contents of" : "cancel the rollback of");
+    if (!r)
+        return;
+    r->force = accepts;
+
+    /* The cancel concerns all volumes of the list, so the caller needs the right to each. */
+    struct job_record job = rollback_find_job(r->op.volume);
+    if (job.exists && !rights_check_volumes(rq, json_object_get(job.request, "volume_ids")))
+        return;
+    cancel_after_job(&r->op);
 }
 
 /* ---- progress ---- */
@@ -348,7 +382,7 @@ static void get_progress(struct api_request *rq, enum label_rewrite kind)
 
     struct operation *op = &r->op;
     if (!managed_has_label(op->volume)) {
-        operation_fail(op, 503, "unavailable", "no disk reports it; see `qbd status`");
+        operation_fail(op, 503, "unavailable", "no disk reports it; " SEE_STATUS);
     } else if (managed_label(op->volume)->rewrite != kind ||
                !rule_has_majority(&op->volume->first, 0)) {
         reply_state(op);

@@ -109,7 +109,7 @@ static bool check_client(struct api_request *rq, const struct managed_volume *v)
 /* The rest of the catalog stays free for the operator's records. */
 static bool check_volume_count(struct api_request *rq, const char *party)
 {
-    if (rq->route->handle != route_create_volume)
+    if (rq->route->handle != route_create_volume && rq->route->handle != route_clone_volumes)
         return true;
 
     size_t n_volumes = json_object_size(catalog_all(rq->catalog, VOLUME_KIND));
@@ -166,6 +166,14 @@ static bool elevate(struct api_request *rq, const struct managed_volume *v)
     return false;
 }
 
+bool rights_check_volumes(struct api_request *rq, const json_t *ids)
+{
+    for (size_t i = 0; rq->is_elevated && i < json_array_size(ids); i++)
+        if (!elevate(rq, managed_find(rq->manager, group_key_parse(json_text_at(ids, i)))))
+            return false;
+    return true;
+}
+
 /* ---- the CSI driver ---- */
 
 /* The driver sets only the parameters of a StorageClass, and the list of clients. */
@@ -188,7 +196,7 @@ static bool csi_exceeds_role(const struct api_request *rq)
         return true;
 
     return sets_operators_property(rq) || json_flag(rq->body, "shrink") ||
-           draft_reserves_name(json_text(rq->body, "name"));
+           (draft_reserves_name(json_text(rq->body, "name")) && !rq->is_of_job);
 }
 
 static bool check_csi(struct api_request *rq, const struct managed_volume *v)
@@ -211,8 +219,10 @@ static bool check_csi(struct api_request *rq, const struct managed_volume *v)
 /* Returns the request's list of volumes, or NULL if its route takes only one volume. */
 static const json_t *listed_subjects(const struct api_request *rq)
 {
-    return rq->route->handle == route_create_snapshots ? json_object_get(rq->body, "volume_ids")
-                                                       : NULL;
+    api_handler_fn *handle = rq->route->handle;
+    bool takes_list = handle == route_create_snapshots || handle == route_roll_back_volumes ||
+                      handle == route_clone_volumes;
+    return takes_list ? json_object_get(rq->body, "volume_ids") : NULL;
 }
 
 /* Returns the live volume number i that the request changes or clones, or NULL. */

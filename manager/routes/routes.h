@@ -50,6 +50,9 @@ bool rights_is_client_host(const struct book *book, const char *name); /* `name`
 bool rights_may_elevate(const struct api_request *rq, const struct api_route *route);
 /* Applies the limits of the caller's role to rq->route. It ends the request if it returns false. */
 bool rights_check(struct api_request *rq);
+/* Likewise for further volumes that an operator's route changes, but that its path does not name.
+ */
+bool rights_check_volumes(struct api_request *rq, const json_t *ids);
 
 /* ---- logins.c ---- */
 

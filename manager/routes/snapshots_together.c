@@ -221,7 +221,7 @@ static void retry_or_fail(struct together *t)
     else if (err && has_waited &&
              (!rule_has_majority(&v->first, 0) || rule_find_stalled_further(v)))
         operation_fail(op, 503, "unavailable",
-                       "volume %s needs a majority of the replicas in every part; see `qbd status`",
+                       "volume %s needs a majority of the replicas in every part; " SEE_STATUS,
                        managed_name(v));
     else
         operation_sleep(op, manager_backoff_ns(op->manager, op->started_ns), begin_attempt);
@@ -328,7 +328,7 @@ static struct together *prepare(struct api_request *rq, struct managed_volume *c
         struct managed_volume *v = t->all[t->n].volume = volumes[t->n];
         if (!managed_has_label(v) || managed_label(v)->level > LEVEL_MAX) {
             operation_fail(&t->op, 503, "unavailable",
-                           "no disk reports volume %s in a known format; see `qbd status`",
+                           "no disk reports volume %s in a known format; " SEE_STATUS,
                            managed_name(v));
             return NULL;
         }
@@ -382,7 +382,10 @@ void route_create_snapshots(struct api_request *rq)
     }
 
     unsigned n = request_volumes(rq, ids, volumes);
-    struct together *t = n ? prepare(rq, volumes, n, name, snapshots_owner(rq)) : NULL;
+
+    /* The owner of a job's snapshots must not depend on the manager that leads. */
+    uint32_t owner = rq->is_of_job ? rq->role != API_OPERATOR : snapshots_owner(rq);
+    struct together *t = n ? prepare(rq, volumes, n, name, owner) : NULL;
     if (!t)
         return;
 

@@ -141,7 +141,7 @@ static bool is_running(const struct managed_volume *v)
     case JOB_FLATTEN:
         return has_rewrite(v, LABEL_REWRITE_FLATTEN);
     case JOB_ROLLBACK:
-        return has_rewrite(v, LABEL_REWRITE_ROLLBACK);
+        return has_rewrite(v, LABEL_REWRITE_ROLLBACK) || managed_label(v)->closed_by_job;
     default:
         return false;
     }

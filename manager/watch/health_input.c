@@ -10,6 +10,7 @@
 #include "manager/control/control.h"
 #include "manager/mirror/mirrors.h"
 #include "manager/schedule/scheduler.h"
+#include "manager/jobs/rollback.h"
 #include "manager/watch/watch.h"
 
 static bool is_hidden(void *user, const struct inventory_group *reports)
@@ -29,9 +30,12 @@ static struct health_facts facts_of(void *user, uint64_t volume)
     /* A restart of a daemon blocks a rewrite for a few seconds. */
     bool stalls =
         managed_label(v)->rewrite && manager_now(m) - v->progress.moved_ns >= 10 * NS_PER_S;
+    const char *obstacle = managed_label(v)->closed_by_job ? rollback_obstacle(v)
+                           : stalls                        ? rule_rewrite_obstacle(v)
+                                                           : NULL;
     return (struct health_facts){.snapshots = v->snapshots,
                                  .has_current_snapshots = managed_knows_snapshots(v),
-                                 .rewrite_obstacle = stalls ? rule_rewrite_obstacle(v) : NULL,
+                                 .rewrite_obstacle = obstacle,
                                  .locality_state = user_locality_state(v)};
 }
 

@@ -129,7 +129,7 @@ static void note_snapshot(struct scan *s, const struct managed_volume *v,
 {
     const struct book *book = s->manager->book;
     enum snapshot_kind kind = snapshot_kind_of(row);
-    if (kind != KIND_BACKUP && kind != KIND_EXPORT && kind != KIND_CSI_CLONE)
+    if (kind != KIND_BACKUP && kind != KIND_EXPORT && kind != KIND_CLONE && kind != KIND_CSI_CLONE)
         return;
 
     struct why title;
@@ -142,8 +142,9 @@ static void note_snapshot(struct scan *s, const struct managed_volume *v,
     entry->volume = v->id;
 
     if (!*entry->owner)
-        TEXT_SET(entry->owner, kind == KIND_CSI_CLONE
-                                   ? "the CSI driver"
+        TEXT_SET(entry->owner, kind == KIND_CSI_CLONE ? "the CSI driver"
+                               : kind == KIND_CLONE
+                                   ? "a job"
                                    : find_owner(book, row, kind == KIND_EXPORT).text);
 
     /* A host sends reports, so it gets the short deadline. */

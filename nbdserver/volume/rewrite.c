@@ -398,9 +398,11 @@ static void worker_check(struct worker *w, uint64_t now)
     if (n > 0)
         job->need_bytes += (n + CHUNK_MAP_BLOCKS) * BLOCK_SIZE;
 
-    /* An unreadable chunk fails a first check. After a rollback that has copied blocks, the volume
-     * is partly restored, so the check keeps trying. */
-    if (w->error && job->volume->lead->membership.label.rollback_state == ROLLBACK_CHECKING) {
+    /* An unreadable chunk fails a first check. The check keeps trying if an earlier rollback has
+     * partly restored the volume, or if a job has decided to roll back its whole list. */
+    const struct label *label = &job->volume->lead->membership.label;
+    bool is_decided = label->closed_by_job && !rollback_trial_is_running(label);
+    if (w->error && label->rollback_state == ROLLBACK_CHECKING && !is_decided) {
         job->unreadable = w->chunk;
         w->error = 0;
     }
@@ -623,10 +625,12 @@ static void conclude_copy(const struct volume_rewrite *job, struct label *next)
     MARK_IF(!job->flattens, "rewrite: a rollback ends");
     log_info("volume %s: %s has copied all blocks", job->volume->env.name, rewrite_name(job));
 
-    if (job->flattens)
+    if (job->flattens) {
         next->base = (struct clone_base){0};
-    else
+    } else {
         next->rollback_state = ROLLBACK_DONE;
+        next->left_incomplete = false;
+    }
     next->rewrite = LABEL_REWRITE_NONE;
 }
 

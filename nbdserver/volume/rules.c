@@ -101,6 +101,10 @@ static int check_label(const struct label *old_label, const struct label *new_la
 {
     if (!keeps_spans(old_label, new_label))
         return refuse(EINVAL, "the parts of a volume cannot be removed or replaced", why);
+    /* Only the start of a rollback ends the connections of the clients. */
+    if (new_label->closed_by_job > old_label->closed_by_job &&
+        !rules_starts_rollback(old_label, new_label))
+        return refuse(EINVAL, "a job can close a volume only by starting a rollback", why);
     if (new_label->state == LABEL_DELETED && table_n_pins(table) > 0)
         return refuse(EMLINK, "clones need the volume; flatten or delete them first", why);
     return 0;
@@ -154,8 +158,8 @@ static int check_table_change(const struct label *old_label, const struct group_
 
     const struct snapshot_row *row = table_find_id(table, &c->id);
 
-    bool is_rollback_source = row && old_label->rewrite == LABEL_REWRITE_ROLLBACK &&
-                              row->ref.at.slot == old_label->rollback_to;
+    bool is_rollback_source =
+        row && label_is_rolling_back(old_label) && row->ref.at.slot == old_label->rollback_to;
     if (!adds && is_rollback_source)
         return refuse(EINPROGRESS,
                       "the volume is being rolled back to this snapshot; wait for that, or "
@@ -208,7 +212,12 @@ static void complete_rollback(const struct label *old_label, struct label *new_l
 
     new_label->rollback_to = old_label->rollback_to;
     new_label->rollback_room_bytes = old_label->rollback_room_bytes;
-    new_label->rollback_state = old_label->rollback_state;
+
+    /* An operator may accept the contents that a canceled rollback has left. */
+    bool accepts =
+        old_label->rollback_state == ROLLBACK_PARTIAL && new_label->rollback_state == ROLLBACK_NONE;
+    if (!accepts)
+        new_label->rollback_state = old_label->rollback_state;
 
     /* The command cancels the rollback. */
     if (runs && new_label->rewrite != LABEL_REWRITE_ROLLBACK)
@@ -225,6 +234,8 @@ void rules_complete(const struct membership *from, struct group_command *command
         MARK("rewrite: ends because the volume is hidden");
         new_label->rewrite = LABEL_REWRITE_NONE;
     }
+    if (new_label->flags & LABEL_HIDDEN)
+        new_label->closed_by_job = false;
     complete_rollback(&from->label, new_label);
 }
 

@@ -37,8 +37,7 @@ static bool is_beyond_end(const struct volume *v, const struct export_request *r
 static bool refuses_clients(const struct volume *v)
 {
     const struct label *label = &v->lead->membership.label;
-    return change_has_evicted(v) || label->state == LABEL_DELETED ||
-           label->rewrite == LABEL_REWRITE_ROLLBACK;
+    return change_has_evicted(v) || label->state == LABEL_DELETED || label_is_rolling_back(label);
 }
 
 static void start_ops(struct volume *v, struct export_request *r)

@@ -22,6 +22,8 @@ RENAMED = {
     "LABEL_JOB_FLATTEN": "LABEL_REWRITE_FLATTEN",
     "LABEL_JOB_ROLLBACK": "LABEL_REWRITE_ROLLBACK",
 }
+# A later format level uses the upper bits of these fields, which no release has set.
+NARROWED = {"label.rollback_state: uint8_t at 237": "label.rollback_state: 6 bits at bit 1896"}
 
 JSON_TYPES = {bool: "boolean", int: "integer", str: "string", dict: "object", list: "array"}
 KINDS_WITHOUT_TABLE = {"events", "client-events", "health-events", "schedule-events", "capacity"}
@@ -31,7 +33,7 @@ def changed_layouts(t):
     present = dict(line.split(": ") for line in describe_layouts(t))
     for release in releases():
         for line in (release / "layouts.txt").read_text().splitlines():
-            name, facts = line.split(": ")
+            name, facts = NARROWED.get(line, line).split(": ")
             name = RENAMED.get(name, name)
             if present.get(name) != facts:
                 yield f"{name} is {facts} in {release.name}, but now {present.get(name, 'missing')}"

@@ -41,6 +41,9 @@ const struct expectation expectations[] = {
     {"nbd-read",            "x x x x x . x x x x . . . . . ."},
     {"nbd-snapshot",        "x x x x x . . . . . x . . . . ."},
     {"clone",               "n R R n R . . . . . n . . . . ."},
+    /* The next command and `rollbacks` need a new snapshot. */
+    {"clones",              "n n n n n . . n . n n . . . . n"},
+    {"clones-live",         "n R R n R . . R . R R . . . . R"},
     {"grow",                "n R R n R . R R R R . . . . . R"},
     {"shrink",              "n R R n R . R R R R R . . R R R"},
     {"rename",              "n R R n . R . . . . . . . R . ."},
@@ -64,6 +67,7 @@ const struct expectation expectations[] = {
                             "n . . n . . . . . . . . . . . ."},
     {"snapshot-delete",     "n . x n . . . . . R n . . . . ."},
     {"rollback",            "n R R n R . R R R . R R R R R R"},
+    {"rollbacks",           "n n n n n . R n R n n R R R R n"},
     {"flatten",             "n R R n R . R R R R . . . . . x"},
     {"rollback-cancel flatten-cancel",
                             "n . . n . . . . . . . . . . . ."},

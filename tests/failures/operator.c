@@ -166,7 +166,22 @@ static json_t *try_once(const char *request, void (*interrupt)(void))
     return rq->response.json;
 }
 
-/* The qbd command also repeats a request that no leader has accepted, and waits for an order. */
+/* Returns a failed job in the form of an error. */
+static json_t *await_job(json_t *job)
+{
+    char request[64];
+    snprintf(request, sizeof request, "GET /v1/jobs/%s", json_text(job, "id"));
+    for (unsigned i = 0; json_text_is(job, "state", "running"); i++) {
+        if (i == 40 * PATIENCE_S)
+            cell_fail("the job does not end: %s", json_dumps(job, 0));
+        sim_run_for(cluster->world, NS_PER_S / 10);
+        job = try_once(request, NULL);
+    }
+    return json_text_is(job, "state", "failed") ? json_pack("{sO}", "error", job) : job;
+}
+
+/* The qbd command also repeats a request that no leader has accepted, and waits for an order or for
+ * the job of a list. */
 json_t *operator_try(const char *request, void (*interrupt)(void))
 {
     json_t *reply = try_once(request, interrupt);
@@ -175,6 +190,8 @@ json_t *operator_try(const char *request, void (*interrupt)(void))
         sim_run_for(cluster->world, NS_PER_S / 2);
         reply = try_once(request, NULL);
     }
+    if (!interrupt && json_object_get(reply, "step"))
+        return await_job(reply);
     if (interrupt || !*json_text(reply, "order"))
         return reply;
     await_run();
@@ -252,6 +269,14 @@ void add_spare_host(void)
 {
     add_disk("h4", RIG_DISK_BYTES);
     pass_s(2);
+}
+
+/* Some conditions of db refuse the snapshot. */
+void add_list(void)
+{
+    operator_set("wal", json_text(operator_must(ADD_WAL), "id"));
+    operator_try("POST /v1/snapshots {'name':'both','volume_ids':['$wal','$db']}", NULL);
+    pass_s(1);
 }
 
 void add_dead_disk(void)

@@ -12,6 +12,7 @@
 #define JOIN "POST /v1/join {'host':'app','role':'client','secret':'$secret','csr':'$csr'}"
 #define SCHEDULE "PUT " DB "/schedule {'every':'1d','keep':2}"
 #define TEMPLATE "PUT /v1/schedule-templates/gold {'every':'1d','keep':2}"
+#define REQUEST_ID "'request_id':'0123456789abcdef0123456789abcdef'"
 #define RESTORE \
     "POST /v1/backup-jobs {'action':'restore','target':'/b','backup':'a@b','name':'new'}"
 
@@ -42,6 +43,13 @@ const struct command commands[] = {
         {"/v1/volumes", "'name':'new'"}, .new_export = "new", .new_contents = CONTENTS_ZERO},
     {"clone", "POST /v1/volumes {'name':'new','from':{'volume_id':'$db','snapshot':'old'}}",
         {"/v1/volumes", "'name':'new'"}, .new_export = "new", .new_contents = CONTENTS_OLD},
+    {"clones", "POST /v1/clones {'volume_ids':['$wal','$db'],'names':['wal2','new'],"
+        "'snapshot':'both'," REQUEST_ID "}",
+        {"/v1/volumes", "'name':'new'"}, .prepare = add_list, .new_export = "new"},
+    {"clones-live", "POST /v1/clones {'volume_ids':['$wal','$db'],'names':['wal2','new'],"
+        REQUEST_ID "}",
+        {"/v1/volumes", "'name':'new'"}, {DB "/snapshots", "'state':'hidden'"},
+        .prepare = add_list, .new_export = "new"},
     {"grow", "PATCH " DB " {'size_bytes':12582912}",
         {DB, "'size_bytes':12582912"}, .size_mib = 12},
     {"shrink", "PATCH " DB " {'size_bytes':3145728,'shrink':true}",
@@ -97,16 +105,19 @@ const struct command commands[] = {
     /* Snapshots and backups */
     {"snapshot", "POST " DB "/snapshots {'name':'new'}",
         {DB "/snapshots/new", "'state':'live'"}, .new_export = "db@new"},
-    {"snapshots", "POST /v1/snapshots {'name':'new','volume_ids':['$id','$db'],"
-        "'request_id':'0123456789abcdef0123456789abcdef'}",
+    {"snapshots", "POST /v1/snapshots {'name':'new','volume_ids':['$id','$db']," REQUEST_ID "}",
         {DB "/snapshots/new", "'state':'live'"}, .new_export = "db@new",
-        .before = {"POST /v1/volumes {'name':'wal','size_bytes':1048576}"}},
+        .before = {ADD_WAL}},
     {"snapshot-use", "PUT " DB "/snapshots/old/use {}",
         {DB, "'name':'db'"}, .may_be_in_effect = true},
     {"snapshot-delete", "DELETE " DB "/snapshots/old",
         {DB "/snapshots", "!'old'"}},
     {"rollback", "POST " DB "/rollback {'snapshot':'old'}",
         {DB "/rollback", "'done':true"}, .needs_no_client = true, .contents = CONTENTS_OLD},
+    {"rollbacks", "POST /v1/rollbacks {'volume_ids':['$wal','$db'],'snapshot':'both',"
+        REQUEST_ID "}",
+        {DB "/rollback", "'done':true"}, {"/v1/volumes/$wal/rollback", "'done':true"},
+        .prepare = add_list, .needs_no_client = true},
     {"rollback-cancel", "DELETE " DB "/rollback",
         {DB "/rollback", "'running':false"}, .needs_no_client = true, .may_be_in_effect = true,
         .cancels = "POST " DB "/rollback {'snapshot':'same','force':true}",
@@ -235,8 +246,9 @@ const struct refusal refusals[] = {
         "Each member has only half of the data, so none of them can stay as a copy."},
     {"rebuild-catalog", "*", "*", "has a majority and works",
         "One failure leaves the catalog a majority, and a rebuild would discard its records."},
-    {"clone grow shrink rename read-only sector-size limit allow replicas-[23] delete* undelete "
-     "attach* detach* move snapshot snapshots snapshot-[!u]* rollback mirror-[!r]*",
+    {"clone* grow shrink rename read-only sector-size limit allow replicas-[23] delete* undelete "
+     "attach* detach* move snapshot snapshots snapshot-[!u]* rollback rollbacks "
+     "mirror-[!r]*",
      "one-copy*", "host-down disk-lost disk-hung", "majority",
         "The command is an entry in the volume's log or needs its data, and both are only on d2."},
     {"replicas-1 rollback-cancel flatten*", "one-copy*", "host-down disk-lost", "majority",
@@ -245,11 +257,11 @@ const struct refusal refusals[] = {
         "Only two hosts store data."},
     {"create create-*", "*", "all-at-*", "too few disks have room",
         "The remaining space is kept for the writes and the healing of existing volumes."},
-    {"clone", "*", "all-at-95", "too few disks have room",
+    {"clone clones", "*", "all-at-95", "too few disks have room",
         "The same holds for a clone, but later, because it is the way back to a snapshot."},
-    {"snapshot snapshots mirror-snapshot", "*", "all-at-*", "takes no new snapshots",
+    {"snapshot snapshots clones-live mirror-snapshot", "*", "all-at-*", "takes no new snapshots",
         "After a snapshot, overwrites need space too."},
-    {"snapshot snapshots mirror-snapshot", "one-copy* two-* coded*", "disk-full",
+    {"snapshot snapshots clones-live mirror-snapshot", "one-copy* two-* coded*", "disk-full",
         "takes no new snapshots",
         "After a snapshot, overwrites are new data, and these layouts need d2 for new data.",
         .is_for_new_data = true},

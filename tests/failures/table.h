@@ -114,6 +114,8 @@ bool probe_holds(struct probe p);
 json_t *operator_read_state(void);
 /* Preparations: */
 void add_spare_host(void); /* h4 with d4 */
+#define ADD_WAL "POST /v1/volumes {'name':'wal','size_bytes':1048576}"
+void add_list(void); /* $wal and db get the snapshot "both". */
 void add_dead_disk(void);
 void add_orphan(void);
 

@@ -31,6 +31,7 @@ set(rows
   "unit/*/test_store_checkpoint quick    nightly  -     15"
   "unit/*/test_store_large      quick    nightly  -     10"
   "unit/*/test_nbd_transmit     quick    nightly  -     15"
+  "unit/*/test_list_jobs        full     nightly  -     40"
   "unit/manager/test_jobs       full     nightly  -     10"
   "unit/manager/test_last_copy  quick    nightly  -     10"
   "unit/manager/test_locality   quick    nightly  -     10"

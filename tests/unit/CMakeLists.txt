@@ -107,6 +107,8 @@ target_compile_definitions(test_site_steps PRIVATE QBD_COMPAT="${CMAKE_SOURCE_DI
 unit_tests(manager properties USES cluster_rig)
 target_compile_definitions(test_properties PRIVATE QBD_SOURCE="${CMAKE_SOURCE_DIR}")
 unit_tests(manager site together turns USES cluster_rig)
+unit_tests(manager/jobs list_jobs USES cluster_rig)
+set_tests_properties(unit/manager/jobs/test_list_jobs PROPERTIES TIMEOUT ${long_timeout_s})
 unit_tests(manager revocation USES qbd_http cluster_rig)
 unit_tests(manager claims rehearsals USES cluster_rig)
 unit_tests(manager/schedule template USES cluster_rig)

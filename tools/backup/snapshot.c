@@ -75,7 +75,8 @@ static json_t *post_frozen(struct cluster_handle *c, uint64_t *ids, size_t n, co
      * disks. */
     enum snapshot_kind kind =
         snapshot_kind_of_name(json_text_or(body, "name", ""), json_text_or(body, "id", ""));
-    json_put_flag(body, "force", kind == KIND_BACKUP || kind == KIND_EXPORT);
+    if (kind == KIND_BACKUP || kind == KIND_EXPORT)
+        json_put_flag(body, "force", true);
 
     qsort(ids, n, sizeof *ids, compare_ids);
     for (; n_frozen < n && freeze_volume(c, ids[n_frozen], &f[n_frozen], why) == 0; n_frozen++)
@@ -109,36 +110,42 @@ json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const cha
     return post_frozen(c, &volume, freeze ? 1 : 0, path, body, why);
 }
 
-json_t *snapshot_take_together(struct cluster_handle *c, json_t *volume_ids, const char *name,
+json_t *snapshot_post_for_list(struct cluster_handle *c, const char *path, json_t *body,
                                bool freeze, struct why *why)
 {
+    const json_t *volume_ids = json_object_get(body, "volume_ids");
     uint64_t ids[SNAPSHOT_VOLUMES_MAX];
     size_t n = freeze ? json_array_size(volume_ids) : 0;
     struct uuid request;
     assert(n <= ARRAY_LEN(ids));
 
-    for (size_t i = 0; i < n; i++) {
-        const char *id = json_string_value(json_array_get(volume_ids, i));
-        ids[i] = id ? strtoull(id, NULL, 10) : 0;
-    }
+    for (size_t i = 0; i < n; i++)
+        ids[i] = strtoull(json_text_at(volume_ids, i), NULL, 10);
 
     command_random_uuid(&request);
-    json_auto_t *body = json_pack("{ss sO ss}", "name", name, "volume_ids", volume_ids,
-                                  "request_id", snapshot_id_text(&request).s);
-    json_t *reply = post_frozen(c, ids, n, "/v1/snapshots", body, why);
-    if (reply || !api_code_is_in_doubt(c->api.code))
-        return reply;
+    json_put_text(body, "request_id", snapshot_id_text(&request).s);
+    json_t *reply = post_frozen(c, ids, n, path, body, why);
 
-    /* The repetition replaces the snapshots of a leader that has died between two volumes. If it
-     * finds all snapshots instead, they may have been taken after the first freeze had ended. */
-    reply = post_frozen(c, ids, n, "/v1/snapshots", body, why);
-    json_t *first = json_array_get(reply, 0);
-    if (!reply)
-        TEXT_SET(c->api.code, API_CODE_IN_DOUBT);
-    else if (c->api.status != 201 && json_array_size(json_object_get(first, "frozen")) > 0)
+    /* The repetition replaces the snapshots of a leader that has died between two volumes. */
+    if (!reply && api_code_is_in_doubt(c->api.code)) {
+        reply = post_frozen(c, ids, n, path, body, why);
+        if (!reply)
+            TEXT_SET(c->api.code, API_CODE_IN_DOUBT);
+    }
+
+    /* The snapshots of an earlier request may have been taken after its freeze had ended. */
+    json_t *first = json_is_array(reply) ? json_array_get(reply, 0) : reply;
+    if (c->api.status == 200 && json_array_size(json_object_get(first, "frozen")) > 0)
         json_object_update_new(
             first, json_pack("{s[] s[s]}", "frozen", "warnings",
                              "the manager's first answer was lost, so the snapshots may be like "
                              "the disks after a power cut"));
     return reply;
+}
+
+json_t *snapshot_take_together(struct cluster_handle *c, json_t *volume_ids, const char *name,
+                               bool freeze, struct why *why)
+{
+    json_auto_t *body = json_pack("{ss sO}", "name", name, "volume_ids", volume_ids);
+    return snapshot_post_for_list(c, "/v1/snapshots", body, freeze, why);
 }

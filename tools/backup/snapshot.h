@@ -16,5 +16,9 @@ json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const cha
  * id. Returns an array, whose first snapshot has the `frozen` and the `warnings` of all. */
 json_t *snapshot_take_together(struct cluster_handle *c, json_t *volume_ids, const char *name,
                                bool freeze, struct why *why);
+/* Likewise for any request that has `volume_ids`, and may take their snapshots. It adds a
+ * request_id to the body, and repeats the request once if the answer is lost. */
+json_t *snapshot_post_for_list(struct cluster_handle *c, const char *path, json_t *body,
+                               bool freeze, struct why *why);
 
 #endif

@@ -7,6 +7,7 @@
 #include "base/proto/draft.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
+#include "manager/jobs/clone.h"
 #include "manager/routes/volume/referrers.h"
 #include "manager/space/admission.h"
 
@@ -316,7 +317,8 @@ static void reserve_name(struct alteration *a)
     struct volume_record record = v->record;
     record.new_name = a->name;
 
-    if (user && user != v)
+    bool is_for_clone = !user && !a->op.rq->is_of_job && clone_reserves_name(v->manager, a->name);
+    if ((user && user != v) || is_for_clone)
         operation_fail(&a->op, 409, "name_taken",
                        "a volume named %s already exists; choose another name", a->name);
     else if (*pending && strcmp(pending, a->name) != 0)

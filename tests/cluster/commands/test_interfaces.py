@@ -221,6 +221,24 @@ def use_draft(call):
     call.arguments["id"] = earlier
 
 
+def use_lists(call, volume):
+    def run_job(path, body, end="done"):
+        body |= {"volume_ids": [volume["id"]], "snapshot": "s"}
+        job = call("POST", path, body)["id"]
+        wait_until("the job", lambda: call("GET", "/v1/jobs/{job}", job=job)["state"] == end)
+        require(call("POST", path, body)["id"] == job, "a repetition has started another job")
+
+    call("POST", VOLUME + "/snapshots", {"name": "s"}, id=volume["id"])
+    run_job("/v1/rollbacks", {"request_id": "2" * 32, "force": False, "expect": [{"name": "wal"}]})
+    body = {"request_id": "3" * 32, "names": ["twin"], "size_bytes": MIB, "replicas": 1}
+    body |= {"clients": [], "class": "", "iops_limit": 0, "bandwidth_limit_bytes": 0}
+    run_job("/v1/clones", body | {"multi_writer": False, "sector_size_bytes": 4096})
+    coded = {"request_id": "4" * 32, "names": ["none"], "erasure": "2+1"}
+    run_job("/v1/clones", coded, "failed")  # Only two hosts store data.
+    run_job("/v1/clones", {"request_id": "5" * 32, "names": ["none"], "schedule": "none"}, "failed")
+    call("DELETE", VOLUME + "/rollback?force=true", id=volume["id"])
+
+
 def use_clone(call):
     origin = {"volume_id": call.arguments["id"], "snapshot": "t"}
     clone = call("POST", "/v1/volumes", {"name": "clone", "from": origin, "replicas": 1})
@@ -240,6 +258,7 @@ def use_clone(call):
     both = {"every": "1d", "keep": 1, "volume_ids": [call.arguments["id"], partner["id"]]}
     call("PUT", VOLUME + "/schedule?name=both", both)
     call("DELETE", VOLUME + "/schedule?name=both")
+    use_lists(call, partner)
     (other,) = {"a-disk1", "b-disk1"} - {source}
     for method, path, body in (
         ("POST", "/attachment", {"host": "a", "shared": False, "restore": False, "force": False}),

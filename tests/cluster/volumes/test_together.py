@@ -51,8 +51,10 @@ def clone(t, c):
     refuses(c, "volume clone db,wal@apart a,b", "not taken together")
     refuses(c, "volume clone db,wal@s a", "needs a new name")
     refuses(c, "volume clone db,wal@s a,db", "db already exists")
-    c.tool("volume", "clone", "wal@s", "b")  # An interrupted command leaves this state.
+    c.tool("volume", "clone", "wal@s", "b")
     refuses(c, "snapshot delete db,wal@s --yes", "clones need wal@s")
+    refuses(c, "volume clone db,wal@s a,b", "b already exists")
+    c.tool("volume", "delete", "b", "--now", "--yes")
     require(len(c.json("volume", "clone", "db,wal@s", "a,b")) == 2, "a clone is not listed")
     require_text(c, "a,b", "old")
     refuses(c, "volume clone db,wal@s a,b", "already exists")

@@ -27,6 +27,7 @@ struct bad_field {
 /* The first TABLE_REPLY has a table with two rows and two pins. */
 #define TABLE_AT sizeof(struct table_reply)
 #define ROW_AT(i) (TABLE_AT + sizeof(struct group_table) + (i) * sizeof(struct snapshot_row))
+#define ROLLBACK_STATE_AT (offsetof(struct table_reply, membership.label.rewrite) + 1)
 #define BAD_TABLE(at, of, member, value)                                                          \
     {                                                                                             \
         MSG_TABLE_REPLY, 0, (at) + offsetof(struct of, member), sizeof(((struct of *)0)->member), \
@@ -107,7 +108,9 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.size_blocks, 0),
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.snapshot.at.slot, 0),
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.rewrite, LABEL_REWRITE_ROLLBACK + 1),
-    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.rollback_state, ROLLBACK_NO_SPACE + 1),
+    BAD_BYTE(MSG_TABLE_REPLY, 0, ROLLBACK_STATE_AT, ROLLBACK_NO_SPACE + 1),
+    BAD_BYTE(MSG_TABLE_REPLY, 0, ROLLBACK_STATE_AT, 0x40), /* These bits need a later level. */
+    BAD_BYTE(MSG_TABLE_REPLY, 0, ROLLBACK_STATE_AT, 0x80),
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.rollback_to, 0),
     BAD_TABLE(TABLE_AT, group_table, n_rows, UINT16_MAX),
     BAD_TABLE(TABLE_AT, group_table, n_pins, 1),

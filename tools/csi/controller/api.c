@@ -20,6 +20,7 @@
 
 #define LEADER_WAIT_MS 10000u
 #define RETRY_MS 200u
+#define JOB_POLL_MS 20u
 #define CREDENTIAL_MAX_BYTES 16384
 
 static int read_credential(const struct managers *m, const char *name, struct secret *ret,
@@ -254,6 +255,7 @@ static enum grpc_code code_for(const char *api_code)
         const char *name;
         enum grpc_code code;
     } codes[] = {
+        {"upgrade_needed", GRPC_UNAVAILABLE},
         {"login_required", GRPC_UNAVAILABLE},
         {"too_many_logins", GRPC_UNAVAILABLE},
         {"login_failed", GRPC_UNAUTHENTICATED},
@@ -367,4 +369,29 @@ struct answer managers_ask(struct grpc_call *call, const char *method, json_t *b
     return_handle(m, pool);
     json_decref(body);
     return answer;
+}
+
+struct answer managers_await_job(struct grpc_call *call, json_t *job)
+{
+    struct answer a = {.json = job};
+    for (unsigned n = 1; json_text_is(a.json, "state", "running") && !*json_text(a.json, "blocked");
+         n++) {
+        clock_sleep_ms((unsigned)min_u64((uint64_t)n * JOB_POLL_MS, RETRY_MS));
+        a = managers_ask(call, "GET", NULL, "/v1/jobs/%s", json_text(job, "id"));
+    }
+    if (json_text_is(a.json, "state", "done"))
+        return a;
+
+    /* The job may still have an effect, so the orchestrator must repeat the call. */
+    if (!a.json || json_text_is(a.json, "state", "running")) {
+        grpc_fail(call, GRPC_UNAVAILABLE, "%s has not finished yet: %s", json_text(job, "title"),
+                  a.json ? json_text(a.json, "blocked") : grpc_message(call));
+        return (struct answer){0};
+    }
+
+    struct answer failure = {0};
+    TEXT_SET(failure.code, json_text(a.json, "code"));
+    grpc_fail(call, json_text_is(a.json, "state", "failed") ? code_for(failure.code) : GRPC_ABORTED,
+              "%s", json_text_or(a.json, "neutral", json_text(a.json, "error")));
+    return failure;
 }

@@ -44,6 +44,8 @@ struct answer {
  * may be NULL. */
 struct answer managers_ask(struct grpc_call *call, const char *method, json_t *body,
                            const char *path_format, ...) PRINTF_LIKE(4, 5);
+/* Polls a job until it has ended. The answer has the job if it is done, and otherwise its code. */
+struct answer managers_await_job(struct grpc_call *call, json_t *job);
 
 /* Returns the text of an error or the advice of a problem in words that fit Kubernetes, or
  * `otherwise` if the object names no remedy. */
@@ -83,8 +85,6 @@ const char *names_snapshot(struct grpc_call *call, const char *csi_name, const c
 bool names_is_snapshot(const char *name, const char *hash);
 /* Returns the name that all snapshots of a VolumeGroupSnapshot have. */
 const char *names_group_snapshot(struct grpc_call *call, const char *csi_name);
-/* Returns the name of the snapshot that exists only while a volume is being cloned. */
-const char *names_temporary(struct grpc_call *call, const char *csi_name);
 
 /* ---- parameters.c ---- */
 
@@ -163,9 +163,6 @@ MUST_USE int controller_end_token(struct grpc_call *call, const char *id, const 
 
 /* ---- snapshot.c ---- */
 
-/* Takes a snapshot with a name that the volume does not have yet. */
-struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_info *v,
-                                       const char *name);
 /* Returns a snapshot that can be restored. It fails with GRPC_NOT_FOUND only if there is none. */
 json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id);
 /* Deletes a snapshot if it exists, and then a deleted volume that was kept for it. */

@@ -197,37 +197,44 @@ static json_t *creation_body(const struct creation *c, int64_t size_bytes, json_
     return body;
 }
 
-/* `snapshot` is NULL for an empty volume. Returns the volume. */
-static json_t *create(const struct creation *c, json_t *snapshot)
+/* `source` is a snapshot, a volume, or NULL. Returns the size that the manager needs, or -1. */
+static int64_t choose_size(const struct creation *c, json_t *source, const char *source_name)
 {
     struct size_range range = c->range;
-    if (!c->is_encrypted && controller_header_bytes(snapshot)) {
+    if (!c->is_encrypted && controller_header_bytes(source)) {
         grpc_fail(c->call, GRPC_INVALID_ARGUMENT,
                   "the source %s is encrypted; use a StorageClass with encrypted: \"true\" and the "
                   "same key",
-                  answer_text(snapshot, "volume"));
-        return NULL;
+                  source_name);
+        return -1;
     }
 
     /* An empty volume without a required size gets the default size, as far as the limit allows. */
-    if (!snapshot && range.required_bytes == 0)
+    if (!source && range.required_bytes == 0)
         range.required_bytes = (int64_t)min_u64(SIZE_DEFAULT_BYTES, (uint64_t)range.limit_bytes /
                                                                         BLOCK_SIZE * BLOCK_SIZE);
 
     /* The sizes of a request do not include the LUKS header, but the manager's sizes do. */
     int64_t header_bytes = c->is_encrypted ? LUKS_HEADER_BYTES : 0;
-    int64_t source_bytes = json_number_or(snapshot, "size_bytes", 0);
+    int64_t source_bytes = json_number_or(source, "size_bytes", 0);
     source_bytes = source_bytes > header_bytes ? source_bytes - header_bytes : 0;
     int64_t size_bytes = controller_choose_size(
-        c->call, range, snapshot ? source_bytes : c->least_bytes,
-        snapshot ? "the contents of the source" : "the smallest volume of this type");
+        c->call, range, source ? source_bytes : c->least_bytes,
+        source ? "the contents of the source" : "the smallest volume of this type");
+    return size_bytes < 0 ? -1 : size_bytes + header_bytes;
+}
+
+/* `snapshot` is NULL for an empty volume. Returns the volume. */
+static json_t *create(const struct creation *c, json_t *snapshot)
+{
+    int64_t size_bytes = choose_size(c, snapshot, answer_text(snapshot, "volume"));
     if (size_bytes < 0)
         return NULL;
 
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", answer_text(snapshot, "volume_id"),
                                         "snapshot", answer_text(snapshot, "id"))
                             : NULL;
-    json_t *body = creation_body(c, size_bytes + header_bytes, from);
+    json_t *body = creation_body(c, size_bytes, from);
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
@@ -239,42 +246,48 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     return a.json;
 }
 
-/* The clone keeps the snapshot's data for as long as it needs it. */
-static int drop_temporary(const struct creation *c, const char *origin)
+/* The manager's job takes a temporary snapshot, and cleans up by itself. A repeated call gets the
+ * job that still runs. */
+static struct answer run_clone_job(const struct creation *c, const char *source, int64_t size_bytes)
 {
-    struct answer a =
-        managers_ask(c->call, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s?deferred=true", origin,
-                     names_temporary(c->call, c->csi_name));
-    return a.json || answer_is(&a, "not_found") ? 0 : -1;
+    struct uuid request;
+    command_random_uuid(&request);
+    json_t *body = creation_body(c, size_bytes, NULL);
+    json_object_del(body, "name");
+    json_object_update_new(body, json_pack("{s[s] s[s] ss}", "volume_ids", source, "names", c->name,
+                                           "request_id", snapshot_id_text(&request).s));
+
+    struct answer a = managers_ask(c->call, "POST", body, "/v1/clones");
+    if (!a.json && strstr(grpc_message(c->call), API_NO_ROUTE))
+        grpc_fail(c->call, GRPC_UNAVAILABLE,
+                  "the leading manager is too old to clone a volume for this driver; install this "
+                  "version on all storage hosts, and raise the cluster's format level");
+    return a.json ? managers_await_job(c->call, a.json) : a;
 }
 
-/* Clones a volume through a temporary snapshot. After a success, finish() deletes that snapshot. */
 static json_t *clone_volume(const struct creation *c)
 {
-    struct grpc_call *call = c->call;
-    const char *name = names_temporary(call, c->csi_name);
-    struct volume_info source;
-    if (controller_load(call, c->source_volume, &source) < 0 ||
-        controller_choose_size(call, c->range, source.size_bytes, "the contents of the source") < 0)
+    struct volume_info source, clone;
+    if (controller_load(c->call, c->source_volume, &source) < 0)
+        return NULL;
+    int64_t size_bytes = choose_size(c, source.json, source.name);
+    if (size_bytes < 0)
         return NULL;
 
-    struct answer a = controller_take_snapshot(call, &source, name);
-    /* The snapshot of an interrupted call may be arbitrarily old. */
-    if (answer_is(&a, "name_taken") && drop_temporary(c, source.id) == 0)
-        a = controller_take_snapshot(call, &source, name);
+    /* A volume with a job gets its snapshot later. Any other source has reached a limit. */
+    struct answer a = run_clone_job(c, source.id, size_bytes);
+    if (answer_is(&a, "refused"))
+        grpc_fail(c->call,
+                  *answer_text(source.json, "job") ? GRPC_UNAVAILABLE : GRPC_RESOURCE_EXHAUSTED,
+                  "%s", grpc_message(c->call));
     if (!a.json)
         return NULL;
 
-    json_t *volume = create(c, a.json);
-    /* After UNAVAILABLE, the orchestrator repeats the call, and that removes the snapshot. */
-    if (!volume && grpc_code(call) != GRPC_UNAVAILABLE) {
-        /* If the snapshot has vanished, only the next call can tell whether its volume has. */
-        enum grpc_code code = grpc_code(call) == GRPC_NOT_FOUND ? GRPC_ABORTED : grpc_code(call);
-        const char *message = grpc_text(call, "%s", grpc_message(call));
-        if (drop_temporary(c, source.id) == 0)
-            grpc_fail(call, code, "%s", message);
-    }
-    return volume;
+    log_info("volume %s was created as a clone of %s", c->name, source.name);
+    int found = find_existing(c, &clone);
+    if (found == 0)
+        grpc_fail(c->call, GRPC_ABORTED, "the new volume %s was deleted meanwhile", c->name);
+    return found > 0 ? clone.json : NULL;
 }
 
 static json_t *create_from_source(const struct creation *c)
@@ -444,8 +457,7 @@ static int refuse_unflattened(const struct creation *c, const struct volume_info
 static int finish(const struct creation *c, const struct volume_info *v, bool is_new)
 {
     const char *defect = NULL;
-    if ((*c->source_volume && v->origin && drop_temporary(c, v->origin) < 0) ||
-        apply_settings(c, v) < 0 || flatten_if_needed(c, v, &defect) < 0)
+    if (apply_settings(c, v) < 0 || flatten_if_needed(c, v, &defect) < 0)
         /* Any other code would let the orchestrator forget a volume that exists. */
         return grpc_fail(c->call, GRPC_UNAVAILABLE, "volume %s is not ready yet: %s", v->name,
                          grpc_message(c->call));

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/proto/draft.h"
 #include "base/proto/disk_class.h"
 #include "manager/health/health.h"
 #include "tools/csi/controller/controller.h"
@@ -147,7 +148,8 @@ int controller_list_volumes(struct grpc_call *call, const Csi__V1__ListVolumesRe
 
     page_reserve(call, &page, json_array_size(volumes));
     json_array_foreach(volumes, i, volume)
-        if (!controller_describe_volume(volume).is_deleted)
+        if (!controller_describe_volume(volume).is_deleted &&
+            !draft_has_name(answer_text(volume, "name")))
             page_offer(&page,
                        (struct row){grpc_text(call, "%s", answer_text(volume, "id")), volume});
 

@@ -110,8 +110,3 @@ const char *names_group_snapshot(struct grpc_call *call, const char *csi_name)
 {
     return grpc_text(call, SNAPSHOT_CSI_GROUP_PREFIX "%s", names_hash(call, csi_name));
 }
-
-const char *names_temporary(struct grpc_call *call, const char *csi_name)
-{
-    return grpc_text(call, SNAPSHOT_CSI_CLONE_PREFIX "%s", names_hash(call, csi_name));
-}

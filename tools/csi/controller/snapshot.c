@@ -71,8 +71,8 @@ json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id
 
 /* ---- taking ---- */
 
-struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_info *v,
-                                       const char *name)
+static struct answer take_snapshot(struct grpc_call *call, const struct volume_info *v,
+                                   const char *name)
 {
     struct answer a = managers_ask(call, "POST", json_pack("{ss}", "name", name),
                                    "/v1/volumes/%s/snapshots", v->id);
@@ -128,7 +128,7 @@ static json_t *find_or_take(struct grpc_call *call, const Csi__V1__CreateSnapsho
 
     const char *title = GRPC_GET(request, parameters, "csi.storage.k8s.io/volumesnapshot/name");
     const char *name = names_snapshot(call, request->name, title);
-    snapshot = controller_take_snapshot(call, v, name).json;
+    snapshot = take_snapshot(call, v, name).json;
     if (snapshot)
         log_info("snapshot %s@%s was taken", v->name, name);
     return snapshot;

@@ -12,6 +12,9 @@
 #define API_CLIENT_WAIT_MS 15000u
 #define API_PATH_BYTES 1024 /* With the query. A manager accepts no longer one. */
 #define API_COOKIE_BYTES 128
+#define API_NO_ROUTE                                                             \
+    "the API has no route" /* The answer of a leader that is older than a route. \
+                            */
 
 struct api_client {
     const struct book *book; /* It lists the managers. */

@@ -144,6 +144,7 @@ static struct membership found_lead(const struct membership *lead)
     m.label.state = LABEL_LIVE;
     m.label.rewrite = LABEL_REWRITE_NONE;
     m.label.rollback_state = ROLLBACK_NONE;
+    m.label.closed_by_job = false;
     m.label.rollback_to = m.label.rollback_from = m.label.unsettled_from = 0;
     m.label.table_version = 0;
     m.label.handled_recoveries = SNAPSHOT_RECOVERY_DUE;

@@ -19,15 +19,16 @@
 static const char rewrite_continues[] =
     "the work goes on; qbd volume show shows whether it has ended, and --cancel ends it";
 
-/* Only the progress of a rewrite has the member `running`. */
+/* Only the progress of a rewrite has the member `running`, and only a job has a `step`. */
 static bool is_rewrite(json_t *progress)
 {
-    return json_object_get(progress, "running");
+    return json_object_get(progress, "running") || json_object_get(progress, "step");
 }
 
 struct watch {
     struct meter meter;
-    uint64_t began_ms;
+    uint64_t began_ms, unblocked_ms;
+    unsigned poll_ms;
     uint64_t total_bytes; /* The largest amount of work that was reported. */
 };
 
@@ -124,41 +125,75 @@ static int64_t rollback_position(json_t *progress)
     return json_number_or(json_object_get(progress, "rollback"), "position", 0);
 }
 
-static bool is_done(json_t *progress, bool is_trial)
+static struct watch begin_watch(void)
 {
-    return json_is_true(json_object_get(progress, "done")) ||
-           (is_trial && json_text_is(progress, "trial", "passed"));
+    return (struct watch){{isatty(STDERR_FILENO) ? stderr : stdout, METER_LINE_MS,
+                           .next_line_ms = clock_now_ms() + 1000},
+                          .began_ms = clock_now_ms(),
+                          .unblocked_ms = clock_now_ms()};
+}
+
+/* The first polls are frequent, so that the command ends soon after a short job. */
+static void await_poll(struct watch *w)
+{
+    w->poll_ms = (unsigned)min_u64(w->poll_ms + FIRST_POLL_MS, POLL_MS);
+    clock_sleep_ms(w->poll_ms);
+}
+
+static bool stays_blocked(struct watch *w, json_t *progress)
+{
+    if (!is_blocked(progress))
+        w->unblocked_ms = clock_now_ms();
+    return clock_now_ms() - w->unblocked_ms > BLOCKED_MS;
+}
+
+json_t *progress_watch_job(struct invocation *in, json_t *job, const char *until_step,
+                           const char *outcome)
+{
+    struct watch w = begin_watch();
+    outcome_if_interrupted("%s", outcome);
+    outcome_flush_stdout();
+
+    while (json_text_is(job, "state", "running") &&
+           !(until_step && json_text_is(job, "step", until_step))) {
+        if (!in->option[VERB_QUIET] && json_count(job, "total_bytes") > 0)
+            show(&w, job);
+
+        await_poll(&w);
+        job = verb_call(in, "GET", NULL, "/v1/jobs/%s", json_text(job, "id"));
+        if (!job) {
+            why_append(&in->why, "the work is not known to be finished; %s", outcome);
+        } else if (stays_blocked(&w, job)) {
+            why_set(&in->why, "%s waits: %s; %s", json_text(job, "title"),
+                    json_text(job, "blocked"), outcome);
+            job = NULL;
+        }
+    }
+
+    meter_erase(&w.meter);
+    return job;
 }
 
 int progress_watch(struct invocation *in, json_t *progress, const char *kind, const char *id,
                    const char *action)
 {
-    struct watch w = {{isatty(STDERR_FILENO) ? stderr : stdout, METER_LINE_MS,
-                       .next_line_ms = clock_now_ms() + 1000},
-                      .began_ms = clock_now_ms()};
-    uint64_t unblocked_ms = w.began_ms;
-    unsigned poll_ms = FIRST_POLL_MS;
+    struct watch w = begin_watch();
     int64_t position = rollback_position(progress);
     int err = 0;
 
     /* The outcome tells the user what remains if this command ends before the work does. */
-    bool is_trial = json_object_get(progress, "trial");
     struct why request = describe_request(in, progress, action);
-    const char *outcome = is_trial               ? "nothing was changed"
-                          : is_rewrite(progress) ? rewrite_continues
-                                                 : request.text;
+    const char *outcome = is_rewrite(progress) ? rewrite_continues : request.text;
 
     outcome_if_interrupted("%s", outcome);
     outcome_flush_stdout();
     json_incref(progress);
 
-    /* The first polls are frequent, so that the command ends soon after a short job. */
-    while (!err && !is_done(progress, is_trial)) {
+    while (!err && !json_flag(progress, "done")) {
         if (!in->option[VERB_QUIET])
             show(&w, progress);
 
-        clock_sleep_ms(poll_ms);
-        poll_ms = (unsigned)min_u64(poll_ms + FIRST_POLL_MS, POLL_MS);
+        await_poll(&w);
         json_decref(progress);
         progress =
             cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/%s/%s/%s", kind, id, action);
@@ -171,14 +206,12 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
                           "not hold the snapshot; see qbd volume show",
                           json_text_or(progress, "name", ""));
         else if (json_is_false(json_object_get(progress, "running")) &&
-                 !is_done(progress, is_trial))
+                 !json_flag(progress, "done"))
             err = why_set(&in->why, "the work on %s has not finished: %s",
                           json_text_or(progress, "name", ""),
                           json_text_or(json_object_get(progress, "rollback"), "message",
                                        "another command has canceled it"));
-        else if (!is_blocked(progress))
-            unblocked_ms = clock_now_ms();
-        else if (clock_now_ms() - unblocked_ms > BLOCKED_MS)
+        else if (stays_blocked(&w, progress))
             err = explain_blockage(in, progress, outcome);
     }
 

@@ -11,5 +11,10 @@ void progress_print_plan(json_t *progress);
  * bar on a terminal, and prints lines elsewhere. Returns 0, or -1 if the work stays blocked. */
 MUST_USE int progress_watch(struct invocation *in, json_t *progress, const char *kind,
                             const char *id, const char *action);
+/* Likewise for a JobRecord, until it has ended or is in `until_step`, which may be NULL. `outcome`
+ * says what remains if the command ends earlier. Returns the last state, which the invocation owns,
+ * or NULL. */
+json_t *progress_watch_job(struct invocation *in, json_t *job, const char *until_step,
+                           const char *outcome);
 
 #endif

@@ -2,8 +2,7 @@
 /* See together.h. */
 #include "tools/qbd/volume/together.h"
 
-#include "base/api/snapshot_kind.h"
-#include "base/util/text.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 
@@ -106,196 +105,86 @@ int together_delete(struct invocation *in)
     return 0;
 }
 
-/* ---- cloning ---- */
+/* ---- jobs ---- */
 
-/* Checks that the names of the clones are free. An interrupted command may have created some of the
- * clones, so those are accepted, unless all exist. `snapshots` may be NULL. */
-static int check_clone_names(struct invocation *in, const struct volume_list *names,
-                             json_t *snapshots)
+/* Takes the reference to `body`. Returns the job, which the invocation owns, or NULL. */
+static json_t *start_job(struct invocation *in, const char *path, json_t *body, bool freeze)
 {
-    for (unsigned i = 0, n_existing = 0; i < names->n; i++) {
-        json_t *found =
-            verb_call(in, "GET", NULL, "/v1/volumes?name=%s&poll=false", names->name[i]);
-        json_t *base = json_object_get(json_array_get(found, 0), "base");
-        if (!found)
-            return -1;
+    json_array_append_new(in->replies, body);
+    outcome_if_interrupted("the job may have begun; qbd events shows that, and its outcome");
 
-        bool is_clone =
-            snapshots &&
-            strcmp(output_text(base, "volume_id"), text_at(snapshots, i, "volume_id")) == 0 &&
-            strcmp(output_text(base, "snapshot_id"), text_at(snapshots, i, "id")) == 0;
-
-        /* If all clones exist, there is no interrupted command to continue. */
-        if (json_array_size(found) > 0 && (!is_clone || ++n_existing == names->n))
-            return why_set(&in->why,
-                           "the volume %s already exists; choose other names; nothing was changed",
-                           names->name[i]);
+    json_t *job = snapshot_post_for_list(&in->cluster, path, body, freeze, &in->why);
+    if (job) {
+        json_array_append_new(in->replies, job);
+        output_warnings(in->name, job);
+        return job;
     }
-    return 0;
+
+    if (strstr(in->why.text, API_NO_ROUTE))
+        why_set(&in->why,
+                "the leading manager is too old for this command; install this version on all "
+                "storage hosts, and run `qbd cluster upgrade%s`",
+                in->cluster.option);
+    why_append(&in->why, verb_outcome_is_unknown(in)
+                             ? "the job may have begun; qbd events shows that, and its outcome"
+                             : "nothing was changed");
+    return NULL;
 }
 
-static int create_clones(struct invocation *in, const struct volume_list *names, json_t *snapshots,
-                         json_t *properties)
+/* Returns the job when it is done or has reached the step, and otherwise NULL. */
+static json_t *await_job(struct invocation *in, json_t *job, const char *until_step,
+                         const char *outcome)
 {
-    for (unsigned i = 0; i < names->n; i++) {
-        const char *name = names->name[i];
-        json_t *body =
-            json_pack("{ss s{ss ss}}", "name", name, "from", "volume_id",
-                      text_at(snapshots, i, "volume_id"), "snapshot", text_at(snapshots, i, "id"));
-        json_object_update(body, properties);
-        json_t *clone = verb_call(in, "POST", body, "/v1/volumes");
-        if (!clone)
-            return volume_list_fail(in, names, i);
+    job = job ? progress_watch_job(in, job, until_step, outcome) : NULL;
+    if (!job || !json_text_or(job, "error", NULL))
+        return job;
 
-        bool is_new = in->cluster.api.status == 201;
-        if (!is_new)
-            fprintf(stderr,
-                    "%s: warning: %s already exists; it matches the other clones only if no client "
-                    "has written to it\n",
-                    in->name, name);
-        output_warnings(in->name, clone);
-        output_result(in, clone, "%s the volume %s as a clone of %s@%s",
-                      is_new ? "created" : "kept", name, text_at(snapshots, i, "volume"),
-                      text_at(snapshots, i, "name"));
-    }
-    return 0;
+    bool was_canceled = json_text_is(job, "state", "canceled");
+    why_set(&in->why, "%s %s: %s", json_text(job, "title"),
+            was_canceled ? "was canceled" : "has failed", json_text(job, "error"));
+    if (!was_canceled && json_text_is(job, "step", "undoing"))
+        why_append(&in->why, "nothing was changed");
+    return NULL;
 }
 
-/* Takes snapshots of one instant, and clones them. The snapshots are hidden at the end, so they are
- * freed with the clones. */
-static int clone_present_state(struct invocation *in, const struct volume_list *names,
-                               json_t *volumes, json_t *properties)
+static int show_clone(struct invocation *in, const struct volume_list *origins, unsigned i,
+                      const char *name, json_t *warnings)
 {
-    char name[NAME_MAX_BYTES];
-    struct uuid random;
-    command_random_uuid(&random);
-    snprintf(name, sizeof name, "clone-%.40s-%.8s", names->name[0], snapshot_id_text(&random).s);
+    json_t *clone = verb_find_volume(in, name, false);
+    if (clone)
+        clone = verb_call(in, "GET", NULL, "/v1/volumes/%s", json_text(clone, "id"));
+    if (!clone)
+        return why_append(&in->why, "all clones were created");
 
-    json_auto_t *ids = volume_list_ids(volumes);
-    json_auto_t *snapshots =
-        snapshot_take_together(&in->cluster, ids, name, !in->option[VERB_NO_FREEZE], &in->why);
-    if (!snapshots)
-        return why_append(&in->why, "no clone was created");
-
-    output_warnings(in->name, json_array_get(snapshots, 0));
-    if (create_clones(in, names, snapshots, properties) < 0)
-        return why_append(&in->why,
-                          "repeat the command with %s@%s, and then delete those snapshots",
-                          in->argument[0], name);
-
-    for (unsigned i = 0; i < names->n; i++)
-        if (!delete_one(in, json_array_get(snapshots, i), true))
-            fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name,
-                    text_at(volumes, i, "name"), name, in->why.text);
-    return 0;
+    json_object_set_new(clone, "warnings", warnings ? json_incref(warnings) : json_array());
+    return output_result(in, clone, "created the volume %s as a clone of %s%s%s", name,
+                         origins->name[i], origins->snapshot[0] ? "@" : "", origins->snapshot);
 }
 
-static bool is_of_round(json_t *snapshot)
-{
-    return snapshot_kind_parse(output_text(snapshot, "kind")) == KIND_MIRROR &&
-           json_text_is(snapshot, "state", "live");
-}
-
-/* A secondary may be in the middle of a round, so its clone begins at the newest snapshot of the
- * mirror that all volumes have. This function sets list->snapshot to its id. */
-static int choose_round(struct invocation *in, json_t *volumes, struct volume_list *list)
-{
-    json_auto_t *counts = json_object();
-    json_t *snapshot;
-    size_t k;
-
-    /* The snapshot is chosen only after this request, so that no round deletes it meanwhile. */
-    if (!verb_call(in, "PUT", json_object(), "/v1/volumes/%s/snapshots/mirror/use",
-                   text_at(volumes, 0, "id")))
-        return -1;
-
-    for (unsigned i = 0; i < list->n; i++) {
-        json_t *all =
-            verb_call(in, "GET", NULL, "/v1/volumes/%s/snapshots", text_at(volumes, i, "id"));
-        if (!all)
-            return -1;
-
-        /* The snapshots are listed oldest first, so the newest common one is set last. */
-        json_array_foreach(all, k, snapshot) {
-            const char *id = output_text(snapshot, "id");
-            json_put_count(counts, id, json_count(counts, id) + is_of_round(snapshot));
-            if (json_count(counts, id) == list->n)
-                TEXT_SET(list->snapshot, id);
-        }
-    }
-    return list->snapshot[0]
-               ? 0
-               : why_set(&in->why,
-                         "no round of a mirror has ended for all of %s; see qbd mirror list",
-                         in->argument[0]);
-}
-
-int together_clone(struct invocation *in, json_t *properties)
+int together_clone(struct invocation *in)
 {
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
     struct volume_list names = volume_list_new_names(in, in->argument[1], &list);
     json_t *volumes = volume_list_find(in, &list, false);
-    if (!list.snapshot[0] && json_flag(json_array_get(volumes, 0), "secondary") &&
-        choose_round(in, volumes, &list) < 0)
+    if (!volumes)
         return -1;
 
-    json_t *snapshots = list.snapshot[0] ? find_snapshots(in, volumes, list.snapshot, false) : NULL;
-    if (!volumes || (list.snapshot[0] && !snapshots) ||
-        check_clone_names(in, &names, snapshots) < 0)
+    json_t *body = json_pack("{so s[] ss*}", "volume_ids", volume_list_ids(volumes), "names",
+                             "snapshot", list.snapshot[0] ? list.snapshot : NULL);
+    json_object_update(body, in->properties);
+    for (unsigned i = 0; i < names.n; i++)
+        json_array_append_new(json_object_get(body, "names"), json_string(names.name[i]));
+
+    bool freeze = !list.snapshot[0] && !in->option[VERB_NO_FREEZE];
+    json_t *job = await_job(in, start_job(in, "/v1/clones", body, freeze), NULL,
+                            "the job goes on, and creates all clones or none; see qbd events");
+    if (!job)
         return -1;
 
-    return snapshots ? create_clones(in, &names, snapshots, properties)
-                     : clone_present_state(in, &names, volumes, properties);
-}
-
-/* ---- rolling back ---- */
-
-/* It takes the reference to `body`, which has the further members of the request. */
-static json_t *order_rollback(struct invocation *in, json_t *snapshot, json_t *body)
-{
-    json_put_text(body, "snapshot", output_text(snapshot, "id"));
-    json_put_flag(body, "force", in->option[VERB_FORCE] != NULL);
-    return verb_call_if(in, snapshot_basis(in, snapshot), "POST", body, "/v1/volumes/%s/rollback",
-                        output_text(snapshot, "volume_id"));
-}
-
-static int fail_rollback(struct invocation *in, const struct volume_list *list, unsigned n_done)
-{
-    volume_list_fail(in, list, n_done);
-    return why_append(&in->why,
-                      "the volumes may not match each other until you repeat the command");
-}
-
-static json_t *dry_run(struct invocation *in, json_t *snapshot, json_t *volume_ids)
-{
-    return order_rollback(in, snapshot,
-                          json_pack("{sb sO*}", "dry_run", true, "volume_ids", volume_ids));
-}
-
-/* A rollback may fail its own check, so each volume has a trial before the first one changes. A
- * volume whose rollback is already running admits no client, and needs none. */
-static int try_rollbacks(struct invocation *in, json_t *snapshots)
-{
-    json_t *job[SNAPSHOT_VOLUMES_MAX], *snapshot;
-    json_auto_t *ids = json_array();
-    size_t i;
-    json_array_foreach(snapshots, i, snapshot)
-        if (!(job[i] = dry_run(in, snapshot, NULL)))
-            return -1;
-
-    json_array_foreach(snapshots, i, snapshot) {
-        const char *id = output_text(snapshot, "volume_id");
-        if (json_flag(job[i], "running") && !json_object_get(job[i], "trial"))
-            continue;
-        json_t *trial = order_rollback(in, snapshot, json_pack("{sb}", "trial", true));
-        if (!trial || progress_watch(in, trial, "volumes", id, "rollback") < 0)
-            return -1;
-        json_array_append_new(ids, json_string(id));
-    }
-
-    /* A client may have connected during the trials, so the dry runs are repeated. */
-    json_array_foreach(snapshots, i, snapshot)
-        if (!dry_run(in, snapshot, json_array_size(ids) ? ids : NULL))
+    json_t *result = json_object_get(job, "result");
+    output_warnings(in->name, result);
+    for (unsigned i = 0; i < names.n; i++)
+        if (show_clone(in, &list, i, names.name[i], json_object_get(result, "warnings")) < 0)
             return -1;
     return 0;
 }
@@ -303,33 +192,30 @@ static int try_rollbacks(struct invocation *in, json_t *snapshots)
 int together_roll_back(struct invocation *in)
 {
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_WITH_SNAPSHOT);
-    json_t *all = find_snapshots(in, volume_list_find(in, &list, false), list.snapshot, false);
-    json_t *rewrite[SNAPSHOT_VOLUMES_MAX];
-
+    json_t *volumes = volume_list_find(in, &list, false);
+    json_t *all = find_snapshots(in, volumes, list.snapshot, false);
     if (!all ||
         verb_confirm(in, "discards all changes of %s since %s, unless a newer snapshot has them",
                      volume_list_text(&list, 0).s, text_at(all, 0, "created_at")) < 0)
         return -1;
 
-    /* The checks follow the question, because a client may connect while the user decides. */
-    if (try_rollbacks(in, all) < 0)
-        return -1;
+    json_t *expected = json_array();
+    for (unsigned i = 0; i < list.n; i++)
+        json_array_append(expected, snapshot_basis(in, json_array_get(all, i)).expected);
+    json_t *body = json_pack("{so ss sb so}", "volume_ids", volume_list_ids(volumes), "snapshot",
+                             text_at(all, 0, "id"), "force", in->option[VERB_FORCE] != NULL,
+                             "expect", expected);
 
-    /* All rollbacks begin before the command waits for the first one. */
-    for (unsigned i = 0; i < list.n; i++) {
-        rewrite[i] = order_rollback(in, json_array_get(all, i), json_object());
-        if (!rewrite[i])
-            return i > 0 || verb_outcome_is_unknown(in) ? fail_rollback(in, &list, i) : -1;
-    }
-
-    for (unsigned i = 0; i < list.n; i++) {
+    /* Even with --no-wait, the command waits for the checks, so that it reports a refusal. */
+    json_t *job = await_job(in, start_job(in, "/v1/rollbacks", body, false),
+                            in->option[VERB_NO_WAIT] ? "copying" : NULL,
+                            "the job goes on, and rolls back all volumes or none; qbd events shows "
+                            "its outcome, and --cancel ends it");
+    for (unsigned i = 0; job && i < list.n; i++) {
         if (in->option[VERB_NO_WAIT])
             printf("%s is being rolled back; qbd volume show shows the outcome\n", list.name[i]);
-        else if (progress_watch(in, rewrite[i], "volumes", text_at(all, i, "volume_id"),
-                                "rollback") < 0)
-            return fail_rollback(in, &list, i);
         else
             printf("rolled %s back to %s\n", list.name[i], list.snapshot);
     }
-    return 0;
+    return job ? 0 : -1;
 }

@@ -329,60 +329,19 @@ static int export_volume(struct invocation *in)
 
 /* ---- clones and rollback ---- */
 
-static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char *snapshot)
-{
-    return post_volume(in, json_pack("{ss s{ss ss}}", "name", in->argument[1], "from", "volume_id",
-                                     id_of(origin), "snapshot", snapshot));
-}
-
-/* Clones the present contents through a temporary snapshot. That is hidden at once, so it is freed
- * with the clone. */
-static json_t *clone_present(struct invocation *in, json_t *origin)
-{
-    char name[NAME_MAX_BYTES];
-    struct uuid id;
-    struct why why;
-
-    command_random_uuid(&id);
-    snprintf(name, sizeof name, "clone-%.40s-%.8s", in->argument[1], snapshot_id_text(&id).s);
-    json_t *snapshot = snapshot_take(&in->cluster, id_of(origin), name, &id,
-                                     !in->option[VERB_NO_FREEZE], &in->why);
-    if (!snapshot)
-        return NULL;
-
-    json_array_append_new(in->replies, snapshot);
-    output_warnings(in->name, snapshot);
-    json_t *clone = clone_snapshot(in, origin, name);
-
-    /* The caller needs the status of the request for the clone, which the request for the deletion
-     * would overwrite. */
-    struct api_client outcome = in->cluster.api;
-    json_auto_t *hidden =
-        cluster_call(&in->cluster, "DELETE", NULL, &why,
-                     "/v1/volumes/%s/snapshots/%s?deferred=true", id_of(origin), name);
-    if (!hidden)
-        fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
-                name, why.text);
-    in->cluster.api = outcome;
-    return clone;
-}
-
 static int clone_volume(struct invocation *in)
 {
     struct snapshot_name base = snapshot_or_volume_argument(in, in->argument[0]);
     const char *name = in->argument[1];
+    if (!base.snapshot[0])
+        return together_clone(in);
 
     json_t *origin = verb_find_volume(in, base.volume, false);
     if (!origin)
         return -1;
 
-    /* A secondary may be in the middle of a round, so it is cloned from the snapshot of its last
-     * complete round. */
-    if (!base.snapshot[0] && json_flag(origin, "secondary"))
-        return together_clone(in, in->properties);
-
-    json_t *clone =
-        base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot) : clone_present(in, origin);
+    json_t *clone = post_volume(in, json_pack("{ss s{ss ss}}", "name", name, "from", "volume_id",
+                                              id_of(origin), "snapshot", base.snapshot));
     if (!clone && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
 
@@ -396,11 +355,6 @@ static int clone_volume(struct invocation *in)
     output_warnings(in->name, clone);
     return output_result(in, clone, "created the volume %s as a clone of %s", name,
                          in->argument[0]);
-}
-
-static int clone_volumes(struct invocation *in)
-{
-    return together_clone(in, in->properties);
 }
 
 static int flatten_volume(struct invocation *in)
@@ -436,8 +390,10 @@ static int cancel_rollback(struct invocation *in)
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
     json_t *volumes = volume_list_find(in, &list, false);
     for (unsigned i = 0; volumes && i < list.n; i++) {
-        json_t *rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback",
-                                    id_of(json_array_get(volumes, i)));
+        const char *id = id_of(json_array_get(volumes, i));
+        json_t *rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback", id);
+        if (rewrite && in->option[VERB_FORCE])
+            rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback?force=true", id);
         if (output_result(in, rewrite, "%s admits clients: %s", list.name[i],
                           json_text_or(json_object_get(rewrite, "rollback"), "message",
                                        "it has no rollback to cancel")) < 0)
@@ -529,7 +485,7 @@ static const struct verb volume_verbs[] = {
          "With - as FILE, raw data goes to standard output. If the suffix names no format, the "
          "image is raw. A volume may stay in use, because a temporary snapshot is exported."},
     {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot", clone_volume,
-     .run_list = clone_volumes, .property_trait = PROPERTY_AT_CLONE,
+     .run_list = together_clone, .property_trait = PROPERTY_AT_CLONE,
      .options = {VERB_NO_FREEZE, VERB_JSON},
      .details =
          "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
@@ -545,8 +501,9 @@ static const struct verb volume_verbs[] = {
      .details =
          "The volume must be detached, and admits no client until the rollback has finished. "
          "All snapshots stay. The rollback first checks the snapshot's data and, without "
-         "--force, the free space. With --cancel, the name of the volume is enough. "
-         "VOLUME may be a list, as in db,wal@monday."},
+         "--force, the free space. With --cancel, the name of the volume is enough, and --force "
+         "accepts a partly restored volume as healthy. A list, as in db,wal@monday, is rolled "
+         "back as a whole."},
     {"claim", "NAME [NAMESPACE/CLAIM]", "Give a volume to Kubernetes, and print its claim",
      claim_volume,
      .options = {VERB_ACCESS_MODE, VERB_BLOCK, VERB_SECRET, VERB_STORAGE_CLASS, VERB_FORCE},
