@@ -112,6 +112,8 @@ static const struct remedy remedies[] = {
     {"fence_host volume host id", "run `qbd detach {volume} --host {host} --force`",
      "detach the volume {volume} from the host {host} by force",
      "DELETE", .path = "/v1/volumes/{id}/attachment?only={host}&force=true"},
+    {"fence_a_volume host", "run `qbd detach VOLUME --host {host} --force`",
+     .neutral = "detach the volume from the host {host} by force"},
     {"fence_all volume id", "run `qbd detach {volume} --force`",
      "detach the volume {volume} by force",
      "DELETE", .path = "/v1/volumes/{id}/attachment?force=true"},

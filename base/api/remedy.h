@@ -126,7 +126,7 @@
 #define DO_REMOVE_A_HOST REMEDY("remove_host")
 #define DO_ADD_A_SITE REMEDY("add_site")
 #define DO_CREATE_SITE_TOKEN REMEDY("create_token site")
-#define DO_FENCE_A_VOLUME REMEDY("fence_host ? %s")
+#define DO_FENCE_A_VOLUME REMEDY("fence_a_volume %s")
 #define DO_DESTROY_A_VOLUME REMEDY("destroy_volume")
 #define DO_GIVE_UP_A_VOLUME REMEDY("give_up_volume")
 #define DO_DELETE_A_SNAPSHOT REMEDY("delete_snapshot")
