@@ -74,7 +74,7 @@ TEST(only_force_takes_a_volume_from_a_disconnected_sharer)
 {
     uint64_t token = attach("'host':'h1','shared':true");
     attach("'host':'h2','shared':true");
-    expect_refusal("POST", "/attachment {'host':'h2'}", "h1 has attached it with --shared");
+    expect_refusal("POST", "/attachment {'host':'h2'}", "h1 has attached it as shared");
     assert_true(is_valid(token));
     attach("'host':'h2','force':true");
     assert_false(is_valid(token));
@@ -90,7 +90,7 @@ TEST(only_force_takes_a_shared_claim_from_its_nodes)
     uint64_t token = attach("'host':'h1','shared':true");
     snprintf(list, sizeof list, "'" CLIENT_CSI "%" PRIu64 "','h1'", db);
     set_clients(list);
-    expect_refusal("POST", "/attachment {'host':'h2'}", "h1 has attached it with --shared");
+    expect_refusal("POST", "/attachment {'host':'h2'}", "h1 has attached it as shared");
     assert_true(is_valid(token));
 }
 
