@@ -149,7 +149,7 @@ def promote(a, d, lost):
 def client_becomes_storage_host(t, a):
     f = Host(t, "f")
     require("no drive was given" in f.join(a.token()).stdout, "the join does not explain the role")
-    refused(f.qbd("disk", "add", f.disk(), check=False), "--role storage --name f")
+    refused(f.qbd("disk", "add", f.disk(), check=False), "qbd cluster token --name f")
     f.qbd("cluster", "stop")
     os.rename(f.dir, f"{f.dir}-old")
     joined = f.join(a.token("--name", "f"), f.disk()).stdout
