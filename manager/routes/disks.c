@@ -231,9 +231,10 @@ bool disks_prepare_removal(struct operation *op, const struct inventory_node *di
         return check_former_members(rq, disk);
 
     if (works || has_voters(rq->manager, &disk->node.identity)) {
-        api_fail(rq, 409, "disk_in_use", "disk %s still has replicas of %s; run `qbd %s %s` first",
-                 name, progress_name_contents(rq->manager, disk).text,
-                 works ? "disk drain" : "rebuild", name);
+        api_fail(rq, 409, "disk_in_use",
+                 works ? "disk %s still has replicas of %s; " DO_DRAIN_DISK " first"
+                       : "disk %s still has replicas of %s; " DO_REBUILD_DISK " first",
+                 name, progress_name_contents(rq->manager, disk).text, name);
         return false;
     }
 

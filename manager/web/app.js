@@ -148,7 +148,7 @@ function otherManagerLinks() {
     const isOther = ({ url }) => /^https?:/.test(url) && url !== `${location.origin}/`;
     return (state.session.managers ?? []).filter(isOther).map(({ name, url }) =>
         h("a.button.small", { href: url + location.hash }, `Try ${name}`,
-            muted(new URL(url).host)));
+            muted(` at ${new URL(url).host}`)));
 }
 
 function staleBanner() {

@@ -123,8 +123,9 @@ class Dialog {
 
     /* Describes an error with the buttons that remove its cause. */
     explain(error) {
-        const repeat = (flag) =>
-            this.submit([...this.repetitions, { requestKey: error.requestKey, flag }]);
+        const { requestKey } = error;
+        const repeat = requestKey &&
+            ((flag) => this.submit([...this.repetitions, { requestKey, flag }]));
         return [prose(error.message), remedies(error.remedies, error.message, repeat)];
     }
 

@@ -1,20 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The jobs of the manager: their list, and how a dialog follows or stops one. */
-import { get, lacksManager, path, request } from "./api.js";
+import { ApiError, get, lacksManager, path, request } from "./api.js";
 import { ask } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { badge, fill, prose, rowAction, time } from "./parts.js";
-import { state } from "./state.js";
+import { badge, card, fill, list, prose, rowAction, time } from "./parts.js";
+import { Source, mayChange, state } from "./state.js";
 
 const POLL_MS = 300;
+const ENDED_SHOWN = 3;
 
 /**
  * The members of a JobRecord and of a BackupJob that the page uses.
  * @typedef {{ id: string, state: string, title: string, type?: string, step?: string,
  *     blocked?: string, error?: string, created_at: string, ended_at?: string, done_bytes?: number,
- *     left_bytes?: number, total_bytes?: number, request: { target?: string }, result?: unknown
- * }} Job
+ *     left_bytes?: number, total_bytes?: number, request: { target?: string }, result?: unknown,
+ *     neutral?: string }} Job
  */
 
 /** @param {Job} job */
@@ -57,7 +58,8 @@ export async function awaitJob(url, report, signal) {
 export async function awaitSuccess(...parameters) {
     const job = await awaitJob(...parameters);
     if (job.state !== "done")
-        throw new Error(format.sentence(job.error ?? "the job was stopped"));
+        throw new ApiError(409, "job_failed",
+            format.sentence(job.neutral ?? job.error ?? "the job was stopped"), job);
     return job;
 }
 
@@ -89,8 +91,9 @@ function stop({ id, title, type = "backup" }) {
 }
 
 /** @param {Job} job */
-function summary({ title, error, blocked, request: { target } }) {
-    return [format.capitalize(title), h("p.remark", prose(error ?? blocked ?? target ?? ""))];
+function summary({ title, neutral, error, blocked, request: { target } }) {
+    const remark = neutral ?? error ?? blocked ?? target ?? "";
+    return [format.capitalize(title), h("p.remark", prose(remark))];
 }
 
 /** @type {{ title: string, kind?: string, sort?: string, cell: (job: Job) => unknown }[]} */
@@ -108,3 +111,22 @@ export const JOB_COLUMNS = [
  * @param {Job} b
  */
 export const newestFirst = (a, b) => b.created_at.localeCompare(a.created_at);
+
+/** Watches the rollbacks and the clones, and returns the function that describes their card. */
+export function watchVolumeJobs() {
+    /** @type {Job[]} */
+    let shown = [];
+
+    async function load() {
+        const all = /** @type {Job[]} */ (await get("/v1/jobs"))
+            .filter((job) => job.type !== "backup").sort(newestFirst);
+        const hasJustEnded = all.filter(({ ended_at: endedAt }) =>
+            endedAt && Date.now() - Date.parse(endedAt) < format.HOUR_MS);
+        shown = [...all.filter((job) => !job.ended_at), ...hasJustEnded.slice(0, ENDED_SHOWN)];
+    }
+
+    if (mayChange())
+        new Source(load, 2000);
+    return () => shown.length > 0 && card("Rollbacks and clones", null,
+        list(JOB_COLUMNS, shown, (/** @type {Job} */ job) => job.id));
+}

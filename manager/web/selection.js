@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Selects several volumes of a list, and acts on them together.
  *
- * An action affects only the volumes that its dialog names. It sends the same requests as the
- * action for one volume, so each volume succeeds or fails on its own. */
-import { get, lacksManager, path, request, requestIf } from "./api.js";
+ * An action affects only the volumes that its dialog names. A rollback and a clone are one job of
+ * the manager. In the other actions, each volume succeeds or fails on its own. */
+import { get, lacksManager, path, pick, request, requestIf } from "./api.js";
 import { attachedHosts, fence } from "./attachments.js";
 import { backUp, setSchedule } from "./backup_actions.js";
 import { ask, choice, field } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
+import { awaitSuccess } from "./jobs.js";
 import { action, muted } from "./parts.js";
 import { UNCHANGED, isUnchanged, parseProperties, plainFields } from "./properties.js";
 import { Source, redraw } from "./state.js";
@@ -114,46 +115,53 @@ async function findCommonSnapshots(volumes) {
     return common.reverse();
 }
 
-function cloneTogether(volumes, snapshot) {
-    const created = new Set();
-    askForEach(volumes, {
-        title: `Clone ${count(volumes)} from ${snapshot.name}`,
+/* Opens a dialog like ask() for a job of the manager. `start(values, list)` sends its request, and
+ * `done` is the message after its success. */
+function askForJob(volumes, { start, done, ...options }) {
+    /* With the same id, it is safe to submit again after an answer was lost. */
+    const list = { volume_ids: volumes.map(({ id }) => id), request_id: randomId() };
+    ask({
+        ...options,
+        async submit(values, prepared, report) {
+            const { body } = await start(values, list);
+            list.request_id = randomId();
+            await awaitSuccess(path`/v1/jobs/${body.id}`, report);
+            return done;
+        },
+    });
+}
+
+/* Without a snapshot, it clones the present contents. */
+export function cloneVolumes(volumes, snapshot) {
+    askForJob(volumes, {
+        title: `Clone ${count(volumes)}${snapshot ? ` from ${snapshot.name}` : ""}`,
         confirm: "Clone",
-        body: () => volumes.map(({ id, name }) =>
-            field(`Clone of ${name}`, { name: id, value: `${name}-clone` })),
-        async check(names) {
-            for (const name of Object.values(names).filter((n) => !created.has(n)))
-                if ((await get(path`/v1/volumes?name=${name}&poll=false`)).length > 0)
-                    throw new Error(`The volume ${name} exists already. Choose another name.`);
-        },
-        apply({ id }, names) {
-            created.add(names[id]);
-            return request("POST", "/v1/volumes",
-                { name: names[id], from: { volume_id: id, snapshot: snapshot.id } });
-        },
+        body: () => [
+            !snapshot && h("p", "A clone begins with what a disk would hold after a power cut. ",
+                volumes.length > 1 && "All clones show one instant."),
+            volumes.map(({ id, name }) =>
+                field(`Clone of ${name}`, { name: id, value: `${name}-clone` })),
+        ],
+        start: (names, list) => request("POST", "/v1/clones",
+            { ...list, names: volumes.map(({ id }) => names[id]), snapshot: snapshot?.id }),
         done: `Cloned ${count(volumes)}.`,
     });
 }
 
-/* It fails if the volume has got another name since the dialog was opened. */
-function requestFor({ id, name }, method, suffix, body) {
-    const url = path`/v1/volumes/${id}`;
-    return requestIf(url, { name }, method, url + suffix, body);
-}
-
 function rollBackTogether(volumes, { id, name, created_at: at }) {
-    askForEach(volumes, {
+    askForJob(volumes, {
         title: `Roll ${count(volumes)} back to ${name}`,
         confirm: "Roll back",
         isDestructive: true,
-        body: () => h("p", h("strong", `You lose all changes since ${format.dayAndMinute(at)},`),
-            " unless a newer snapshot has them. Use the volumes only when all have finished."),
-        async check() {
-            for (const volume of volumes)
-                await requestFor(volume, "POST", "/rollback", { snapshot: id, dry_run: true });
-        },
-        apply: (volume) => requestFor(volume, "POST", "/rollback", { snapshot: id }),
-        done: `The rollback of ${count(volumes)} has begun.`,
+        body: () => [
+            h("ul.chosen", volumes.map((volume) => h("li", h("span.name", volume.name)))),
+            h("p", h("strong", `You lose all changes since ${format.dayAndMinute(at)},`),
+                " unless a newer snapshot has them. No volume admits a client until all have ",
+                "finished."),
+        ],
+        start: (values, list) => request("POST", "/v1/rollbacks",
+            { ...list, snapshot: id, expect: volumes.map((volume) => pick(volume, "name")) }),
+        done: `Rolled ${count(volumes)} back.`,
     });
 }
 
@@ -163,13 +171,14 @@ function deleteTogether(volumes, { id, name }) {
         confirm: "Delete snapshots",
         isDestructive: true,
         body: () => h("p", h("strong", "This cannot be undone."), " Clones keep working."),
-        apply: (volume) => requestFor(volume, "DELETE", path`/snapshots/${id}?deferred=true`),
+        apply: (volume) => requestIf(path`/v1/volumes/${volume.id}`, pick(volume, "name"),
+            "DELETE", path`/v1/volumes/${volume.id}/snapshots/${id}?deferred=true`),
         done: `Deleted ${format.plural(volumes.length, "snapshot")}.`,
     });
 }
 
 const SNAPSHOT_ACTIONS = {
-    "Clone": cloneTogether,
+    "Clone": cloneVolumes,
     "Back up": (volumes, { name }) => backUp(`${listText(volumes)}@${name}`),
     "Roll back": rollBackTogether,
     "Delete": deleteTogether,
@@ -345,6 +354,7 @@ export class Selection {
                 button("Take snapshots", takeSnapshots, all),
                 isList(all) && [
                     button("Common snapshots", useSnapshots, all),
+                    button("Clone", cloneVolumes, all),
                     button("Back up", () => backUp(listText(all)), all),
                     button("Add schedule", () => setSchedule(all[0], undefined, all), all),
                 ],

@@ -12,6 +12,7 @@ import { layoutCard } from "./layout.js";
 import { action, badge, card, commandList, empty, facts, heading, notice } from "./parts.js";
 import { problems, prose, show, toneOf } from "./parts.js";
 import { describeLimits } from "./properties.js";
+import { cloneVolumes } from "./selection.js";
 import { Source, redraw, stopSources, state } from "./state.js";
 import { traceCard, watchTrace } from "./trace.js";
 import { trashActions } from "./trash.js";
@@ -31,6 +32,7 @@ function actions(volume) {
     return volume.trash ? trashActions(volume, "") : !volume.hidden && [
         action("Take snapshot", () => takeSnapshot(volume),
             { kind: "primary", symbol: "snapshot" }),
+        action("Clone", () => cloneVolumes([volume])),
         action("Back up", () => backUp(volume.name)),
         action("Resize", () => resizeVolume(volume)),
         action("Properties", () => changeVolume(volume)),

@@ -5,6 +5,7 @@ import { attachedHosts } from "./attachments.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
+import { watchVolumeJobs } from "./jobs.js";
 import { action, badge, empty, fill, heading, list, muted, searchBox } from "./parts.js";
 import { show, time, volumeLink } from "./parts.js";
 import { Selection } from "./selection.js";
@@ -14,8 +15,14 @@ import { createVolume } from "./volume_actions.js";
 const PAGE_VOLUMES = 50;
 const HEALTHS = ["", "healthy", "degraded", "unavailable"];
 
+function isHalfRolledBack(volume) {
+    return state.status.value?.problems.some(({ code, subject }) =>
+        code === "rollback_incomplete" && subject === volume.name);
+}
+
 function name(volume) {
     return [volumeLink(volume.id, volume.name), volume.base && h("span.tag", "clone"),
+        isHalfRolledBack(volume) && h("span.tag", "half rolled back"),
         volume.hidden && h("span.tag", "deleted, but still needed"),
         volume.erasure && h("span.tag", `erasure code ${volume.erasure}`),
         volume.class && h("span.tag", volume.class), volume.job && h("span.tag", volume.job)];
@@ -59,6 +66,7 @@ const COLUMNS = [
 
 class VolumeList {
     #selection = new Selection();
+    #jobsCard = watchVolumeJobs();
 
     constructor({ search = "", health = "", disk = "", sort = "", offset }) {
         offset = Math.max(0, parseInt(offset, 10) || 0);
@@ -152,6 +160,7 @@ class VolumeList {
             heading("Volumes", summary ?? "\u00a0",
                 action("Create volume", createVolume, { kind: "primary", symbol: "plus" })),
             h("section.card", this.toolbar(), show(this.page, (page) => this.results(page))),
+            this.#jobsCard(),
             this.#selection.bar(),
         ];
     }

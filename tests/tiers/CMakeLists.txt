@@ -81,6 +81,7 @@ set(rows
   "cluster/web_network          full     nightly  -     12"
   "cluster/events               full     nightly  -     30"
   "cluster/browser              nightly  -        -     35"
+  "cluster/page_failures        full     -        -     60"
   "cluster/protections          nightly  -        -     200"
   "cluster/terminal             nightly  -        -     25"
   "cluster/four_hosts           full     -        -     70"

@@ -72,11 +72,11 @@ def start_driver(t):
 class Chromium:
     """Use it in a `with` statement, which prints the page's text after a failure."""
 
-    def __init__(self, t):
+    def __init__(self, t, *flags):
         options = webdriver.ChromeOptions()
         options.binary_location = shutil.which("chromium")
         # Chromium's sandbox refuses to run as root.
-        for flag in FLAGS + (["--no-sandbox"] if os.geteuid() == 0 else []):
+        for flag in FLAGS + list(flags) + (["--no-sandbox"] if os.geteuid() == 0 else []):
             options.add_argument(flag)
         options.add_argument(f"--user-data-dir={t.path('chromium')}")
         options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
