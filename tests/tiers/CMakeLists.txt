@@ -192,6 +192,7 @@ set(rows
   "csi/shares                   nightly  -        -     120"
   "csi/nfs_relay                nightly  nightly  -     45"
   "csi/controller               nightly  -        -     400"
+  "csi/format_level             nightly  -        -     180"
   "csi/failover                 nightly  -        -     180"
   "csi/node                     nightly  -        -     500"
   "csi/encrypted                nightly  -        -     200"

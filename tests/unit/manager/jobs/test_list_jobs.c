@@ -420,6 +420,20 @@ TEST(a_decided_rollback_waits_and_keeps_its_volumes)
     expect_healthy();
 }
 
+/* The sweep above lets all holders finish together, so it never stops between two volumes. */
+TEST(half_a_list_stays_closed_while_no_manager_runs)
+{
+    json_t *job = stall_after_decision();
+    power_off("m1 m2 m3");
+    pass_s(30);
+    check_whole_list();
+
+    release_messages();
+    start("m1 m2 m3");
+    expect_end(job, "done");
+    expect_letter('o');
+}
+
 TEST(a_cancel_after_the_decision_marks_the_unfinished_volumes)
 {
     json_t *job = stall_after_decision();
