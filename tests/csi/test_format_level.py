@@ -34,7 +34,8 @@ def scenario(t):
     for name in "db", "wal":
         host.qbd("volume", "create", name, "4M", "--replicas", 1)
     host.qbd("snapshot", "create", "db,wal@s")
-    host.change_to(BIN)
+    host.install(BIN)
+    host.qbd("host", "restart", "--force", "--yes")  # The volumes have no other host.
 
     csi = Controller(start_controller(t, host))
     options = "--managers", api_address(host), "--credentials", credentials(t, host)

@@ -146,7 +146,7 @@ TEST(a_dead_host_is_one_problem)
     ask("PATCH /v1/hosts/h4 {'maintenance':true}");
     assert_false(mentions(expect_problem("host_down", "h3", "they need d4"), "Healing"));
     ask("PATCH /v1/hosts/h4 {'maintenance':false}");
-    expect_problem("host_down", "h3", "`qbd rebuild d3` and `qbd host remove h3`");
+    expect_problem("host_down", "h3", "`qbd rebuild d3` and run `qbd host remove h3`");
     rebuild("d3");
     ask("DELETE /v1/hosts/h3");
     expect_healthy();
