@@ -66,8 +66,8 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
 }
 
 /* The front end may not have noticed yet that the connection of this command has ended. */
-int restore_change_draft(struct restore *r, const char *method, const char *suffix, json_t *body,
-                         struct why *why)
+static json_t *call_when_unused(struct restore *r, const char *method, const char *suffix,
+                                json_t *body, struct why *why)
 {
     uint64_t until_ms = clock_now_ms() + IN_USE_TIMEOUT_MS;
     json_t *reply;
@@ -79,7 +79,13 @@ int restore_change_draft(struct restore *r, const char *method, const char *suff
              task_sleep(PAUSE_MS, why) == 0);
 
     json_decref(body);
-    json_decref(reply);
+    return reply;
+}
+
+int restore_change_draft(struct restore *r, const char *method, const char *suffix, json_t *body,
+                         struct why *why)
+{
+    json_auto_t *reply = call_when_unused(r, method, suffix, body, why);
     return reply ? 0 : -1;
 }
 
@@ -273,7 +279,7 @@ int restore_rename(struct restore *r, const char *name, struct why *why)
     json_decref(r->volume);
     r->may_be_renamed = true;
     r->volume =
-        restore_call(r, "PATCH", "", with_clients(r, json_pack("{s:s}", "name", name)), why);
+        call_when_unused(r, "PATCH", "", with_clients(r, json_pack("{s:s}", "name", name)), why);
     return r->volume ? 0 : -1;
 }
 
@@ -567,6 +573,7 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
         .rq = rq,
         .draft = {.cluster = c,
                   .writes = true,
+                  .holds_name = true,
                   .size_bytes = restore_size_bytes(rq, rq->backup->manifest.size_bytes)},
         .link.spec = &r.draft,
         .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};

@@ -251,7 +251,7 @@ json_t *transfer_import(struct cluster_handle *c, struct image *im, const char *
                                  .erasure = json_text_or(properties, "erasure", NULL)};
     struct import i = {.r = {.cluster = c,
                              .rq = &rq,
-                             .draft = {.cluster = c, .writes = true},
+                             .draft = {.cluster = c, .writes = true, .holds_name = true},
                              .link.spec = &i.r.draft},
                        .image = im,
                        .image_lock = PTHREAD_MUTEX_INITIALIZER,

@@ -148,6 +148,9 @@ def all_daemons_restart(r):
     argv = [QBD, *r.words("restarted"), "--dir", r.c.dir, "--rate=1M"]
     process = r.t.popen(argv, stderr=subprocess.PIPE, text=True)
     wait_until("it writes", lambda: re.search(r"uses \S+-restarted", r.c.log("nbdserver-1")))
+
+    # Under another name, clients could write to the volume, and the restore would overwrite that.
+    refused(r.c.tool("volume", "rename", r.draft(), "early", check=False), "in use")
     for name in "nbdserver-1", "manager-1", "manager-2", "replica-1":
         r.c.kill(name)
     for name in "nbdserver-1", "replica-1", "manager-1", "manager-2":

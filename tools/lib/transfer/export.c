@@ -80,6 +80,8 @@ static void format_export_name(const struct export_spec *s, char *name, size_t s
 {
     if (s->observes)
         snprintf(name, size, "%s+id=%s+ro", s->volume, s->volume_id);
+    else if (s->token[0] && s->holds_name)
+        snprintf(name, size, "%s+token=%s+single", s->volume, s->token);
     else if (s->token[0])
         snprintf(name, size, "%s+id=%s+token=%s%s", s->volume, s->volume_id, s->token,
                  s->writes ? "+single" : "");

@@ -26,6 +26,9 @@ struct export_spec {
     /* A writer must use only one link, because a link repeats writes after it has connected again.
      */
     bool writes;
+    /* It selects the volume by its name and its token. The volume then cannot be renamed while the
+     * link is open, and the link cannot open it afterward. */
+    bool holds_name;
     uint64_t size_bytes;
     char bitmap[64]; /* The context of the dirty bitmap, or "". */
 };
