@@ -169,10 +169,13 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
     bool is_restore = json_text_is(job->request, "action", "restore");
     snprintf(run, sizeof run, "QBD_%s_RUN=%s %s", is_restore ? "RESTORE" : "BACKUP", job->run.text,
              job->checkpoint);
+    struct why ids;
+    why_set(&ids, "QBD_VOLUME_IDS=%s", job->volume_ids.text);
 
     if (jobs->launcher && backup_request_check(job->request, &why) == 0) {
         backup_request_to_command(job->request, job->flags, &command);
         command.launch.variable = run;
+        command.launch.second_variable = ids.text;
         if (job->flags & BACKUP_SCHEDULED) /* The command then causes no event. */
             command.launch.variable = "QBD_BACKUP_SCHEDULED=1";
         job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);

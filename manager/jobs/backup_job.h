@@ -41,9 +41,10 @@ struct backup_job {
     struct child *child;
     unsigned flags;
     bool released, has_advanced;
-    bool is_recorded;    /* The catalog of the present term has its record. */
-    bool is_superseded;  /* It belongs to an earlier term, and has left its id to the next run. */
-    char checkpoint[64]; /* That of the record, when the job was taken over. */
+    bool is_recorded;      /* The catalog of the present term has its record. */
+    bool is_superseded;    /* It belongs to an earlier term, and has left its id to the next run. */
+    struct why volume_ids; /* As backup_job_record() takes them. */
+    char checkpoint[64];   /* That of the record, when the job was taken over. */
     char *output;
     size_t output_len, line_len;
     char line[WHY_MAX];
@@ -112,9 +113,11 @@ static inline bool backup_job_is_stalled(const struct backup_jobs *jobs,
 /* Takes over the jobs that the catalog has, and stops those that an operator has canceled. Call it
  * regularly while the manager leads, and before the following functions in each term. */
 void backup_jobs_reconcile(struct backup_jobs *jobs, struct catalog *c);
-/* Gives a new job its record. `rq` is NULL for a schedule. It fails like job_begin(). */
+/* Gives a new job its record. `rq` is NULL for a schedule. `volume_ids` has the ids that the
+ * volumes of a backup have now, separated by commas, and is "" for other actions. It fails like
+ * job_begin(). */
 MUST_USE int backup_job_record(struct backup_jobs *jobs, struct backup_job *job,
-                               const char *volume_id, const struct api_request *rq);
+                               const char *volume_ids, const struct api_request *rq);
 /* Returns the id of the job that restores to this name, or NULL. */
 const char *backup_jobs_find_restore(const struct backup_jobs *jobs, const char *name);
 /* Returns false if a request comes from a run of a restore that may no longer act. Otherwise it

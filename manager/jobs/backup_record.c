@@ -24,14 +24,17 @@ static struct why title_of(const json_t *request)
     return title;
 }
 
-int backup_job_record(struct backup_jobs *jobs, struct backup_job *job, const char *volume_id,
+int backup_job_record(struct backup_jobs *jobs, struct backup_job *job, const char *volume_ids,
                       const struct api_request *rq)
 {
     struct job_record record = job_prepare(JOB_TYPE_BACKUP, job->id.text, rq);
     struct why title = title_of(job->request);
     record.title = title.text;
     record.request = job->request;
-    record.volume_id = volume_id;
+    json_auto_t *progress = json_pack("{ss}", "volume_ids", volume_ids);
+    record.progress = progress;
+    record.volume_id = strchr(volume_ids, ',') ? "" : volume_ids;
+    why_set(&job->volume_ids, "%s", volume_ids);
     if (json_text_is(job->request, "action", "create"))
         record.checkpoint = job->run.text;
     record.by_schedule = job->flags & BACKUP_SCHEDULED;
@@ -60,6 +63,7 @@ static struct backup_job *take_over(struct backup_jobs *jobs, const struct job_r
     struct backup_job *job = backup_job_add(jobs, json_deep_copy(record->request), 0);
     TEXT_SET(job->id.text, record->id);
     TEXT_SET(job->checkpoint, record->checkpoint);
+    why_set(&job->volume_ids, "%s", json_text(record->progress, "volume_ids"));
     job->created_s = record->created_s;
     job->is_recorded = true;
     if (record->state == JOB_RUNNING) {

@@ -14,7 +14,7 @@ struct launch {
     const char *noun; /* NULL stands for "backup". */
     /* The words after the noun, beginning with the verb. The rest of the array is NULL. */
     const char *arguments[LAUNCH_ARGUMENTS_MAX];
-    const char *variable; /* NAME=VALUE for the environment, or NULL. */
+    const char *variable, *second_variable; /* NAME=VALUE for the environment, or NULL. */
     /* What the command needs on this host. A launcher explains what is missing. */
     const char *target;
     const char *key_file; /* May be NULL. */

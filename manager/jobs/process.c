@@ -112,15 +112,16 @@ static void free_child(struct child *c)
 }
 
 /* The caller frees only the array. */
-static char **environment_with(const char *variable)
+static char **environment_with(const struct launch *l)
 {
     size_t n = 0;
     while (environ[n])
         n++;
 
-    char **all = must_calloc(n + 2, sizeof *all);
+    char **all = must_calloc(n + 3, sizeof *all);
     memcpy(all, environ, n * sizeof *all);
-    all[n] = (char *)variable;
+    all[n] = (char *)l->variable;
+    all[n + 1] = (char *)l->second_variable;
     return all;
 }
 
@@ -142,7 +143,7 @@ static int spawn(struct child *c, const struct launch *l)
                                 .n_fds = 3,
                                 .death_signal = SIGTERM,
                                 .ret_report = &c->fd[CHILD_REPORT]};
-    char **environment = environment_with(l->variable);
+    char **environment = environment_with(l);
 
     if (!err && (c->pid = child_fork(setup)) < 0)
         err = -errno;

@@ -58,12 +58,27 @@ static bool check_new_name(struct api_request *rq, const char *name)
     return !other && !exists;
 }
 
+/* A job may wait or start again, and its names may then belong to other volumes. Returns the ids of
+ * the volumes in VOLUME[,VOLUME...][@NAME], with 0 for an unknown name. */
+static struct why find_ids(const struct manager *m, const char *list)
+{
+    struct why ids = {""};
+    size_t used = 0;
+
+    for (unsigned i = 0; i < SNAPSHOT_VOLUMES_MAX; i++) {
+        size_t length = strcspn(list, ",@");
+        const struct managed_volume *v = find_volume(m, list, length);
+        used += (size_t)snprintf(ids.text + used, sizeof ids.text - used, "%s%s", i ? "," : "",
+                                 group_key(v ? v->id : 0).text);
+        if (list[length] != ',')
+            break;
+        list += length + 1;
+    }
+    return ids;
+}
+
 static void start_job(struct api_request *rq)
 {
-    const char *backup = json_text(rq->body, "backup");
-    const struct managed_volume *v = json_text_is(rq->body, "action", "create")
-                                         ? find_volume(rq->manager, backup, strcspn(backup, "@"))
-                                         : NULL;
     struct backup_jobs *jobs = jobs_of(rq);
     struct backup_job *job = backup_job_add(jobs, json_deep_copy(rq->body), 0);
 
@@ -74,8 +89,10 @@ static void start_job(struct api_request *rq)
         return;
     }
 
-    struct group_key id = v ? group_key(v->id) : (struct group_key){""};
-    if (request_check_stored(rq, backup_job_record(jobs, job, id.text, rq)))
+    struct why ids = {""};
+    if (json_text_is(rq->body, "action", "create"))
+        ids = find_ids(rq->manager, json_text(rq->body, "backup"));
+    if (request_check_stored(rq, backup_job_record(jobs, job, ids.text, rq)))
         api_reply_when_durable(rq, 202, backup_job_describe(job, true));
     else
         backup_job_release(jobs, job);

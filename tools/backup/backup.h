@@ -11,6 +11,7 @@
 
 struct backup_request {
     const char *volume;
+    uint64_t volume_id;   /* The id that the volume must have, or 0. */
     const char *snapshot; /* With NULL, a snapshot is taken, and is a bookmark afterward. */
     const char *target, *key_file;
     bool freeze, full, salvage;

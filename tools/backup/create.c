@@ -90,6 +90,10 @@ static int find_volume(struct creation *c, struct why *why)
     if (!parse_is_valid_name(c->m->volume_id))
         return why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name,
                        c->cluster->option);
+    if (c->rq->volume_id && c->rq->volume_id != strtoull(c->m->volume_id, NULL, 10))
+        return why_set(
+            why, "another volume has got the name %s since the backup was ordered; order it again",
+            name);
     return 0;
 }
 

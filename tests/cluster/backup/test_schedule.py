@@ -101,6 +101,16 @@ def jobs(t, c, where):
     after = {s["name"] for s in c.json("snapshot", "list", "db") if s["state"] == "live"}
     require(after == before, after)
 
+    say("a job does not back up another volume that has got the name meanwhile")
+    path = start_job(c, action="create", backup="db@mine", rate_bytes=65536, **elsewhere)
+    wait_job(c, path, lambda job: job["total_bytes"])
+    c.tool("volume", "rename", "db", "db-old")
+    c.create("db", "4M")
+    replace_leader(c)
+    require("another volume" in wait_job(c, path)["error"], "it has taken the new volume")
+    c.tool("volume", "delete", "db", "--now", "--yes")
+    c.tool("volume", "rename", "db-old", "db")
+
     say("the events name each job's volume and target, and a late cancel changes nothing")
     require(json.loads(c.call("DELETE", backup)[1])["state"] == "done", "a finished job stopped")
     events = [e for e in c.json("events") if job["id"] in e["message"]]
@@ -109,7 +119,7 @@ def jobs(t, c, where):
         require(f"db@mine to {where['target']}" in event["message"], event)
         require(event["actor"] and event["volume_id"] == c.status("db")["id"], event)
     failures = [e for e in c.json("events") if e["code"] == "backup_job_failed"]
-    require(len(failures) == 4, failures)
+    require(len(failures) == 5, failures)
 
     request = {"action": "restore", "backup": "db@mine", "name": "db", **where}
     status, text = c.call("POST", "/v1/backup-jobs", request)

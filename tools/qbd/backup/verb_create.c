@@ -55,6 +55,11 @@ int verb_create_backup(struct invocation *in)
                                         .is_scheduled = backup_is_scheduled(),
                                         .runs = getenv("QBD_BACKUP_RUN")};
 
+    /* The manager says which volumes had these names when its job was ordered. */
+    char *ids = getenv("QBD_VOLUME_IDS");
+    for (unsigned i = 0; ids && *ids && i < list.n; i++)
+        rq[i].volume_id = strtoull(ids + (*ids == ','), &ids, 10);
+
     known_targets_load_credentials(in->argument[1]);
     backup_begin_task(in);
     int err = backup_open_cluster(in) < 0
