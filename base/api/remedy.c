@@ -91,6 +91,7 @@ static const struct remedy remedies[] = {
     {"add_mirror", "run `qbd mirror add`", .neutral = "add the mirror"},
     {"remove_mirror", "run `qbd mirror remove`", .neutral = "remove the mirror"},
     {"demote", "run `qbd mirror demote`", .neutral = "demote the mirror"},
+    {"promote", "run `qbd mirror promote`", .neutral = "promote the mirror"},
 
     /* Volumes. */
     {"set_property volume property value", "run `qbd volume set {volume} {property} {value}`",
@@ -104,6 +105,9 @@ static const struct remedy remedies[] = {
     {"accept_rollback volume id", "run `qbd volume rollback {volume} --cancel --force`",
      "accept the volume {volume} as it is",
      "DELETE", .path = "/v1/volumes/{id}/rollback?force=true"},
+    {"undelete volume id", "run `qbd volume undelete {volume}`",
+     "take the volume {volume} out of the trash", "POST", .path = "/v1/volumes/{id}/undelete"},
+    {"detach volume", "run `qbd detach {volume}`", .neutral = "detach the volume {volume}"},
     {"clone_layout", "clone it with --replicas or --erasure",
      .neutral = "clone it with the other layout"},
     {"allow_client volume host id", "run `qbd volume allow {volume} {host}`",

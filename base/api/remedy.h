@@ -79,12 +79,16 @@
 #define DO_ADD_MIRROR REMEDY("add_mirror")
 #define DO_REMOVE_MIRROR REMEDY("remove_mirror")
 #define DO_DEMOTE REMEDY("demote")
+#define DO_PROMOTE REMEDY("promote")
 
 /* Volumes. The number is the id of the volume. */
 #define DO_RENAME_VOLUME REMEDY("rename_volume %s")
 #define DO_UNDELETE_VOLUME REMEDY("undelete_volume")
 #define DO_CLONE REMEDY("clone")
 #define DO_ACCEPT_ROLLBACK REMEDY("accept_rollback %s %" PRIu64)
+#define DO_UNDELETE REMEDY("undelete %s %" PRIu64)
+#define DO_DETACH REMEDY("detach %s")
+#define DO_MAKE_WRITABLE REMEDY("set_property %s read-only off")
 #define DO_CLONE_LAYOUT REMEDY("clone_layout")
 #define DO_ALLOW_CLIENT REMEDY("allow_client %s %s %" PRIu64)
 #define DO_FENCE_HOST REMEDY("fence_host %s %s %" PRIu64)

@@ -86,8 +86,8 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
     [IS_SHARED] = {"shared",
         SETTINGS | HISTORY | USE | REWRITE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_SHRINK,
         ACTION_DEMOTE,
-        EPERM, "it is attached to HOST; run `qbd detach VOLUME` there first, or `qbd detach VOLUME "
-               "--host HOST --force` on a host with disks"},
+        EPERM, "it is attached to HOST; run `qbd detach VOLUME` there first, or run `qbd detach "
+               "VOLUME --host HOST --force` on a host with disks"},
     [IS_LOCKED] = {"locked",
         SETTINGS | HISTORY | USE | REWRITE | ACTION_RENAME | ACTION_SNAPSHOT,
         ACTION_DEMOTE,

@@ -206,7 +206,11 @@ void operation_fail_change(struct operation *op, const struct change *c, int err
     size_t i = 0;
     while (refusals[i].err && refusals[i].err != err)
         i++;
-    operation_fail(op, refusals[i].status, refusals[i].code, "%s", c->why.text);
+
+    struct why why = c->why;
+    if (op->volume)
+        permission_name_remedies(op->volume, &why);
+    operation_fail(op, refusals[i].status, refusals[i].code, "%s", why.text);
 }
 
 static void on_change_done(struct change *c, int err)

@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Asks the table of conditions (base/proto/permit.h), with the facts that only the catalog has. */
+#include "base/api/remedy.h"
 #include "manager/control/rules.h"
+
+#include <ctype.h>
+#include <stdarg.h>
+#include <stdio.h>
 
 #include "base/api/claim.h"
 #include "base/proto/client_list.h"
@@ -22,13 +27,52 @@ uint32_t permission_conditions(const struct managed_volume *v, const struct labe
     return conditions;
 }
 
+PRINTF_LIKE(2, 3) static void name_remedy(struct why *why, const char *format, ...)
+{
+    struct why action, old = *why;
+    va_list args;
+    va_start(args, format);
+    vsnprintf(action.text, sizeof action.text, format, args);
+    va_end(args);
+
+    struct why command = remedy_as_commands(action.text);
+    command.text[0] = (char)tolower(command.text[0]); /* It stands within a sentence. */
+    const char *at = strstr(old.text, command.text);
+    if (at)
+        why_set(why, "%.*s%s%s", (int)(at - old.text), old.text, action.text,
+                at + strlen(command.text));
+}
+
+void permission_name_remedies(const struct managed_volume *v, struct why *why)
+{
+    const struct label *label = managed_label(v);
+    const char *name = label_is_in_trash(label) ? label->trash.name : label->name;
+    struct host_token first = {0};
+    label_next_attachment(label, &first);
+
+    name_remedy(why, DO_UNDELETE, name, v->id);
+    name_remedy(why, DO_CANCEL_REWRITE, "rollback", name, v->id);
+    name_remedy(why, DO_CANCEL_REWRITE, "flatten", name, v->id);
+    name_remedy(why, DO_DETACH, name);
+    name_remedy(why, DO_FENCE_HOST, name, first.host, v->id);
+    name_remedy(why, DO_FENCE_ALL, name, v->id);
+    name_remedy(why, DO_MAKE_WRITABLE, name);
+    name_remedy(why, DO_RENAME_VOLUME, name);
+    name_remedy(why, DO_REMOVE_MIRROR);
+    name_remedy(why, DO_PROMOTE);
+    name_remedy(why, SEE_VOLUMES);
+}
+
 int permission_check(const struct managed_volume *v, uint32_t owned, uint32_t actions,
                      struct why *why)
 {
     /* The holder releases the writer's lock without the manager, whose label may still have it. */
     const struct label *label = managed_label(v);
     uint32_t conditions = permission_conditions(v, label) & ~CONDITION(IS_LOCKED);
-    return permit_check(label, conditions, owned, actions, why);
+    int err = permit_check(label, conditions, owned, actions, why);
+    if (err < 0)
+        permission_name_remedies(v, why);
+    return err;
 }
 
 /* The changes that the manager makes by itself are repairs, or follow from an earlier request. */

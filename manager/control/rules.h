@@ -88,5 +88,8 @@ MUST_USE int permission_ask(struct change *c, const struct label *committed, uin
 /* Asks about the result of an `edit`. Every change of a lead group passes this check. */
 MUST_USE int permission_check_edit(struct change *c, const struct membership *committed,
                                    const struct membership *wanted);
+/* The holder shares the table of conditions, so its refusals have plain commands. This turns them
+ * into actions (base/api/remedy.h). */
+void permission_name_remedies(const struct managed_volume *v, struct why *why);
 
 #endif

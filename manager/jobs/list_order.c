@@ -94,9 +94,19 @@ static bool check_not_rolling_back(struct list_order *o)
 {
     for (unsigned i = 0; i < o->n; i++) {
         const struct managed_volume *v = o->volume[i];
-        if (label_is_rolling_back(managed_label(v)) || rollback_find_job(v).exists) {
+        struct job_record job = rollback_find_job(v);
+        if (job.exists && !label_is_rolling_back(managed_label(v))) {
+            operation_fail(&o->op, 409, "refused",
+                           "%s (job %s) has not ended; start the disks of its volumes, or delete "
+                           "those that are lost; " SEE_STATUS,
+                           job.title, job.id);
+            return false;
+        }
+
+        if (label_is_rolling_back(managed_label(v))) {
             struct why why;
             permit_explain(IS_ROLLING_BACK, managed_label(v), &why);
+            permission_name_remedies(v, &why);
             operation_fail(&o->op, 409, "refused", "volume %s: %s", managed_name(v), why.text);
             return false;
         }

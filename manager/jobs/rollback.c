@@ -207,19 +207,23 @@ static void review_trials(struct list_job *job)
         decide(job);
 }
 
-/* J4: no volume opens before all have finished. A volume that was deleted does not count. */
+/* J4: no volume opens before all have finished. A volume that was deleted holds up no other. */
 static void review_copies(struct list_job *job)
 {
-    unsigned n_unfinished = 0;
+    unsigned n_unfinished = 0, n_deleted = 0;
     for (unsigned i = 0; i < job->n; i++) {
         const struct managed_volume *v = list_job_volume(job, i);
+        n_deleted += !v;
         if (v && managed_label(v)->rollback_state != ROLLBACK_DONE) {
             n_unfinished++;
             note_obstacle(job, v);
         }
     }
 
-    if (n_unfinished == 0)
+    if (n_unfinished == 0 && n_deleted > 0)
+        list_job_fail(job, &opening, "not_found",
+                      "a volume of the list was deleted; any others are rolled back");
+    else if (n_unfinished == 0)
         list_job_enter(job, &opening);
 }
 
@@ -229,10 +233,8 @@ static const struct list_step checking = {"checking",
                                           .after_failure = &undoing,
                                           .after_cancel = &undoing,
                                           .cancel_text = "no volume has changed"};
-static const struct list_step copying = {
-    "copying", send_change, review_copies, .after_cancel = &opening,
-    .cancel_text =
-        "the volumes may not match each other; roll them back again before you use them"};
+static const struct list_step copying = {"copying", send_change, review_copies,
+                                         .after_cancel = &opening, .cancel_text = ROLLBACK_SPLIT};
 static const struct list_step opening = {"opening", send_change, .review = list_job_end};
 static const struct list_step undoing = {"undoing", send_change, .review = list_job_end};
 
@@ -243,6 +245,11 @@ const struct list_step *const rollback_steps[] = {&checking, &copying, &opening,
 struct job_record rollback_find_job(const struct managed_volume *v)
 {
     return list_jobs_find(v->manager, JOB_TYPE_ROLLBACK, "volume_ids", group_key(v->id).text);
+}
+
+bool rollback_is_copying(const struct job_record *job)
+{
+    return json_text_is(job->progress, "step", copying.name);
 }
 
 const char *rollback_obstacle(const struct managed_volume *v)

@@ -19,6 +19,10 @@ MUST_USE int rollback_check_room(struct manager *m, const json_t *volume_ids, bo
 
 /* Returns the running job that rolls the volume back. If there is none, it does not exist. */
 struct job_record rollback_find_job(const struct managed_volume *v);
+/* Returns true between the decision and the end of the last copy. A cancel then has this effect: */
+bool rollback_is_copying(const struct job_record *job);
+#define ROLLBACK_SPLIT \
+    "the volumes may not match each other; roll them back again before you use them"
 /* Returns why a volume that a job has closed stays closed, or NULL if no reason is known. */
 const char *rollback_obstacle(const struct managed_volume *v);
 void rollback_describe_progress(const struct list_job *job, json_t *description);

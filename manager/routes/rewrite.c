@@ -15,6 +15,7 @@ struct rewrite {
     int force;
     /* Only for a rollback: */
     int trial;
+    bool splits_list;   /* Its cancel has stopped a job after the decision. */
     json_t *volume_ids; /* NULL, or the volumes whose trials must fit on the disks together. */
     const char *snapshot;
     struct uuid id;
@@ -59,13 +60,16 @@ static void reply(struct operation *op, unsigned status)
                         : rollback_trial_has_passed(label) ? "passed"
                                                            : NULL;
 
-    api_reply(op->rq, status,
-              json_pack("{ss ss sb sb sI sI ss? so* ss*}", "id", group_key(v->id).text, "name",
-                        label->name, "done", done, "running", running, "total_bytes",
-                        (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
-                        label->rewrite == kind ? rule_rewrite_obstacle(v) : NULL, "rollback",
-                        kind == LABEL_REWRITE_ROLLBACK ? describe_rollback(v) : NULL, "trial",
-                        trial));
+    json_t *state = json_pack(
+        "{ss ss sb sb sI sI ss? so* ss*}", "id", group_key(v->id).text, "name", label->name, "done",
+        done, "running", running, "total_bytes", (json_int_t)total, "left_bytes", (json_int_t)left,
+        "blocked", label->rewrite == kind ? rule_rewrite_obstacle(v) : NULL, "rollback",
+        kind == LABEL_REWRITE_ROLLBACK ? describe_rollback(v) : NULL, "trial", trial);
+    if (container_of(op, struct rewrite, op)->splits_list)
+        json_object_set_new(
+            state, "warnings",
+            json_pack("[s]", "the rollback of its list was stopped, so " ROLLBACK_SPLIT));
+    api_reply(op->rq, status, state);
 }
 
 static void reply_accepted(struct operation *op)
@@ -327,8 +331,9 @@ static int end_rollback(struct change *c, struct membership *m)
 /* The job opens all volumes of its list, also while some of them are unavailable. */
 static void cancel_after_job(struct operation *op)
 {
-    const struct rewrite *r = container_of(op, struct rewrite, op);
+    struct rewrite *r = container_of(op, struct rewrite, op);
     struct job_record job = rollback_find_job(op->volume);
+    bool splits_list = rollback_is_copying(&job);
     if (!job.exists || r->force) {
         operation_change(op, end_rollback, reply_state);
         return;
@@ -340,10 +345,14 @@ static void cancel_after_job(struct operation *op)
             !jobs_ask_to_stop(op->rq, job.id))
             return;
         op->changed = true;
+        r->splits_list = splits_list;
         json_object_del(op->rq->query, "expect"); /* The job now changes the volume. */
         operation_sync(op, cancel_after_job);
     } else if (managed_label(op->volume)->closed_by_job) {
         operation_retry(op, cancel_after_job, "its job has not opened it yet");
+    } else if (managed_label(op->volume)->rewrite == LABEL_REWRITE_ROLLBACK) {
+        /* The job waits for another volume, and this one has begun a rollback of its own. */
+        operation_change(op, end_rollback, reply_state);
     } else {
         reply_state(op);
     }

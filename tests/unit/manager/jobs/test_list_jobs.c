@@ -437,7 +437,9 @@ TEST(half_a_list_stays_closed_while_no_manager_runs)
 TEST(a_cancel_after_the_decision_marks_the_unfinished_volumes)
 {
     json_t *job = stall_after_decision();
-    assert_false(json_flag(ask("DELETE " ROLLBACK, db), "running"));
+    json_t *state = ask("DELETE " ROLLBACK, db);
+    assert_false(json_flag(state, "running"));
+    assert_non_null(strstr(json_text_at(json_object_get(state, "warnings"), 0), "may not match"));
     expect_end(job, "canceled");
     release_messages();
     assert_int_equal(json_array_size(events("rollback_job_canceled")), 1);
@@ -451,6 +453,40 @@ TEST(a_cancel_after_the_decision_marks_the_unfinished_volumes)
     expect_end(start_rollback(), "done");
     expect_letter('o');
     expect_healthy();
+}
+
+TEST(a_job_that_waits_for_one_volume_swallows_no_cancel_of_another)
+{
+    json_t *job = stall_after_decision();
+    hold(NULL, NULL, MSG_COMMAND);
+    ask("DELETE " ROLLBACK, db);
+    assert_string_equal(json_text(ask("GET /v1/jobs/%s", json_text(job, "id")), "step"), "opening");
+
+    fill("db", 'q');
+    select_messages_of(db);
+    hold("fe1 fe2 fe3", NULL, MSG_BLOCK_STATUS);
+    ask("POST " ROLLBACK " {'snapshot':'old'}", db);
+    assert_false(json_flag(ask("DELETE " ROLLBACK, db), "running"));
+}
+
+TEST(a_rollback_fails_if_it_has_lost_a_volume)
+{
+    json_t *job = stall_after_decision();
+    ask("DELETE /v1/volumes/%" PRIu64 "?force", id[2]);
+    assert_non_null(strstr(json_text(expect_end(job, "failed"), "error"), "was deleted"));
+    assert_int_equal(read_letter("db"), 'o');
+}
+
+TEST(a_refusal_of_a_condition_names_its_remedy)
+{
+    stall_after_decision();
+    json_t *reply =
+        ask_manager(leader(), TEXT("PATCH /v1/volumes/%" PRIu64 " {'read_only':true}", db));
+    json_t *error = json_object_get(reply, "error");
+    json_t *request =
+        json_object_get(json_array_get(json_object_get(error, "remedies"), 0), "request");
+    assert_string_equal(json_text(request, "path"), TEXT(ROLLBACK, db));
+    assert_null(strchr(json_text(error, "neutral"), '`'));
 }
 
 TEST(a_cancel_before_the_decision_changes_nothing)
