@@ -10,7 +10,6 @@ import nbd
 from chains import STREAM, require_sent, slow_down
 from hosts import enter_network, make_host, make_switch
 from qbdtest import eventually, main, require, verify, wait_until
-from upgrades import wait_healthy
 
 
 def read_counter(host, name):
@@ -55,7 +54,7 @@ def scenario(t):
         eventually(lambda: require_sent(a, load, 0.8, 1.2))
     load.finish()
 
-    wait_healthy(a)
+    a.wait_healthy()
     verify(a.uri("db"), load.model)
     report = a.qbd("scrub", "--now", "--volume", "db", timeout=300).stdout
     rows = [line.split()[-4:] for line in report.splitlines()[1:]]

@@ -12,7 +12,6 @@ from pathlib import Path
 import nbd
 from hosts import Host, refused
 from qbdtest import BIN, BLOCK, SCALE, main, require, say, wait_until
-from upgrades import wait_healthy
 
 REFUSED = 3
 ON_SOCKET = "the client of the attachment's socket"
@@ -227,7 +226,7 @@ def scenario(t):
     client.join(a.token("--role", "client"))
     for volume in "db", "vm", "app", "kept", "patient", "impatient":
         a.qbd("volume", "create", volume, "4M")
-    wait_healthy(a)
+    a.wait_healthy()
 
     each_kind_of_writer_counts(a, b)
     a_repeated_maintenance_is_checked(a, b)

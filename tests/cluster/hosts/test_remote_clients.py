@@ -7,7 +7,6 @@ import os
 import nbd
 from hosts import Host, refused
 from qbdtest import MIB, main, require, wait_until
-from upgrades import wait_healthy
 
 
 def connect(uri):
@@ -110,7 +109,7 @@ def scenario(t):
     writer.pwrite(os.urandom(32 * MIB), 0)
     writer.shutdown()
     a.qbd("snapshot", "create", "db@s")
-    wait_healthy(a)
+    a.wait_healthy()
 
     own_connections_do_not_count(t, a)
     remote_clients_are_named(t, a, b, c)

@@ -13,7 +13,7 @@ import subprocess
 
 from hosts import SMALL, Host, refused
 from qbdtest import BIN, SCALE, main, require, run, say, wait_until
-from upgrades import finish_load, start_load, wait_healthy
+from upgrades import finish_load, start_load
 
 
 class Restart:
@@ -159,7 +159,7 @@ def scenario(t):
     for host, volume in (a, "one"), (b, "two"):
         a.qbd("volume", "create", volume, "64M")
         loads[volume] = start_load(t, host.uri(volume), volume)
-    wait_healthy(a)
+    a.wait_healthy()
     a_failed_restart_keeps_its_turn(t, a, b)
     for load in loads.values():
         load.alive()

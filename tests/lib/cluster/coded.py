@@ -15,12 +15,12 @@ LOAD = ("--offset", IMAGE_MIB * MIB, "--size", "2M", "--depth", 2, "--rate", 40)
 
 class CodedCluster:
     connect, require_contents = TwoServers.connect, TwoServers.require_contents
-    wait_healthy, wait_problem = TwoServers.wait_healthy, TwoServers.wait_problem
+    wait_problem = TwoServers.wait_problem
 
     def __init__(self, t, size, *options):
         self.t, self.local = t, t.cluster()
         self.qbd, self.json, self.uri = self.local.tool, self.local.json, self.local.uri_of
-        self.kill = self.local.kill
+        self.kill, self.wait_healthy = self.local.kill, self.local.wait_healthy
         self.local.small("--no-polling", *options)
         self.qbd("volume", "create", "db", size, CODE)
         t.on_failure.append(lambda: print(self.qbd("status", check=False).stdout))

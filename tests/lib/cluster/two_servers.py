@@ -34,7 +34,6 @@ class TwoServers:
         self.b.join(self.a.token(), self.b.disk(), *disk_options)
         self.small.join(self.a.token(), self.small.disk(), "--witness", *witness_options)
         self.qbd, self.json, self.uri = self.small.qbd, self.small.json, self.small.uri
-        self.wait_healthy = self.small.wait_healthy
         self.wait_healthy()
 
     def add_server(self, name):
@@ -46,6 +45,9 @@ class TwoServers:
         client = nbd.NBD()
         client.connect_uri(self.uri(export))
         return client
+
+    def wait_healthy(self):
+        self.small.wait_healthy()
 
     def wait_problem(self, code):
         def find():

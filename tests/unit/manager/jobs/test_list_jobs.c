@@ -437,9 +437,9 @@ TEST(half_a_list_stays_closed_while_no_manager_runs)
 TEST(a_cancel_after_the_decision_marks_the_unfinished_volumes)
 {
     json_t *job = stall_after_decision();
-    json_t *state = ask("DELETE " ROLLBACK, db);
-    assert_false(json_flag(state, "running"));
-    assert_non_null(strstr(json_text_at(json_object_get(state, "warnings"), 0), "may not match"));
+    json_t *reply = ask("DELETE " ROLLBACK, db);
+    assert_false(json_flag(reply, "running"));
+    assert_non_null(strstr(json_text_at(json_object_get(reply, "warnings"), 0), "may not match"));
     expect_end(job, "canceled");
     release_messages();
     assert_int_equal(json_array_size(events("rollback_job_canceled")), 1);
@@ -455,11 +455,26 @@ TEST(a_cancel_after_the_decision_marks_the_unfinished_volumes)
     expect_healthy();
 }
 
+/* Returns a job that has rolled back db and wal, and whose log has lost its only disk. */
+static json_t *lose_log_after_decision(void)
+{
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1}", id[2]);
+    pass_s(30);
+    json_t *disks = json_object_get(ask("GET /v1/volumes/%" PRIu64, id[2]), "disks");
+    assert_int_equal(json_array_size(disks), 1);
+
+    json_t *job = stall_after_decision();
+    power_off(json_text_at(disks, 0));
+    release_messages();
+    pass_s(30);
+    return job;
+}
+
 TEST(a_job_that_waits_for_one_volume_swallows_no_cancel_of_another)
 {
-    json_t *job = stall_after_decision();
-    hold(NULL, NULL, MSG_COMMAND);
-    ask("DELETE " ROLLBACK, db);
+    json_t *job = lose_log_after_decision();
+    ask("DELETE /v1/jobs/%s", json_text(job, "id"));
+    pass_s(60);
     assert_string_equal(json_text(ask("GET /v1/jobs/%s", json_text(job, "id")), "step"), "opening");
 
     fill("db", 'q');
@@ -471,8 +486,8 @@ TEST(a_job_that_waits_for_one_volume_swallows_no_cancel_of_another)
 
 TEST(a_rollback_fails_if_it_has_lost_a_volume)
 {
-    json_t *job = stall_after_decision();
-    ask("DELETE /v1/volumes/%" PRIu64 "?force", id[2]);
+    json_t *job = lose_log_after_decision();
+    ask("DELETE /v1/volumes/%" PRIu64 "?force&now", id[2]);
     assert_non_null(strstr(json_text(expect_end(job, "failed"), "error"), "was deleted"));
     assert_int_equal(read_letter("db"), 'o');
 }
