@@ -220,10 +220,12 @@ static void review_copies(struct list_job *job)
         }
     }
 
-    if (n_unfinished == 0 && n_deleted > 0)
+    if (n_unfinished > 0)
+        return;
+    if (n_deleted > 0)
         list_job_fail(job, &opening, "not_found",
                       "a volume of the list was deleted; any others are rolled back");
-    else if (n_unfinished == 0)
+    else
         list_job_enter(job, &opening);
 }
 

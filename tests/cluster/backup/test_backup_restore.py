@@ -209,7 +209,7 @@ def a_job_outlasts_its_leaders(r):
     host_file.write_text(host)
     replace_leader()
     second = current_run()
-    call("GET", canceled, expected=404)
+    require(call("GET", canceled)["state"] == "canceled", "a new leader has forgotten the job")
     require(token() != first_token, "the first run can still write")
     refused(run_as(first), "a new leader continues it")
     require((result := run_as(second)).returncode == 0, result)
