@@ -206,7 +206,9 @@ static bool is_safe(const char *value)
     for (const char *p = value; *p; p++)
         if (!isalnum((unsigned char)*p) && !strchr("-_.:", *p))
             return false;
-    return *value != '-' && *value != '.';
+
+    /* The name of the catalog begins with a dot, but dots alone would change a path. */
+    return *value != '-' && value[strspn(value, ".")];
 }
 
 /* Reads the words that follow REMEDY_BEGIN. Returns false if they name no action. */

@@ -88,7 +88,9 @@ def scenario(t):
     own = [e for v in c.json("volume", "list") for e in c.json("events", v["name"])]
     health = {e["sequence"]: e["message"] for e in own if e["code"] == "volume_health"}
     require("volume vol0 is degraded" in health.values(), own)
-    numbers = [n for n in range(1, after[-1]["sequence"] + 1) if n not in health]
+    routine = {e["sequence"] for e in own if e["code"].startswith("backup_job_")}
+    require(routine, "the backups of the schedule have no events")
+    numbers = [n for n in range(1, after[-1]["sequence"] + 1) if n not in {*health, *routine}]
     require([e["sequence"] for e in after] == numbers, after)
     require("changed volume v-01: size 2 MiB" in c.tool("events", "v-01").stdout, after)
     require(c.leader() in wait_event(c, "leader_changed")[-1]["message"], after)
