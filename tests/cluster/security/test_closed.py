@@ -115,6 +115,12 @@ def last_storage_host(a, b):
         a.qbd("volume", "set", "vm", "clients", "app")
         require(not admits(uri), "a later list admits the storage host again")
         a.qbd("volume", *lift)
+
+        # The host had the writer's lock, so it is barred as well. Lifting that changes no list.
+        require(not admits(uri), "a removed writer may return with its old cache")
+        listed = a.json("volume", "show", "vm")["clients"]
+        a.qbd("volume", "allow", "vm", "b")
+        require(a.json("volume", "show", "vm")["clients"] == listed, "the list has changed")
         wait_until("all storage hosts may write again", lambda: admits(uri))
 
 
