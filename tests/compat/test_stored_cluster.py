@@ -94,6 +94,7 @@ def check_mirrors(t, c, release, known):
     site.start()
     connect_sites(c, site)
     wait_for_round(site, "sent")
+    site.tool("cluster", "upgrade")  # The clone of a last round is a job, which needs level 3.
     site.tool("volume", "clone", "sent", "drill")
     require_contents(uri(site, "drill"), known["contents"]["sent"])
     c.tool("mirror", "promote", "demoted", "--cancel")
