@@ -113,6 +113,11 @@ class Mirror:
         self.secondary.stop()
         self.write()
         lost, self.models = self.models, kept
+
+        # A lock that outlasts the site would make the forced demotion bar this machine.
+        for volume in lost:
+            show = "volume", "show", volume
+            wait_until("the lock has ended", lambda: not self.primary.json(*show).get("writer"))
         self.primary.stop()
 
         self.secondary.qbd("cluster", "start")
