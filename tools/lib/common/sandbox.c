@@ -158,8 +158,10 @@ static _Noreturn void become_program(const struct sandbox *s, const char *progra
     /* Without PR_SET_NO_NEW_PRIVS, root would get its capabilities back from execve(). */
     bool is_in_dir = !s->dir || chdir(s->dir) == 0;
     bool is_prepared = is_in_dir && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0;
-    if (is_prepared && limit_resources(s) && limit_files(s, program) && drop_rights(s) &&
-        limit_calls())
+
+    /* This process may already exceed the program's limit of memory, so that comes last. */
+    if (is_prepared && limit_files(s, program) && drop_rights(s) && limit_calls() &&
+        limit_resources(s))
         execve(program, (char **)argv, (char **)environment);
 
     dprintf(STDERR_FILENO, "cannot run %s in a sandbox: %s\n", program, strerror(errno));
