@@ -9,6 +9,8 @@ set(long_timeout_s 1200)
 if(CMAKE_CROSSCOMPILING_EMULATOR) # An emulator is about ten times slower.
   set(timeout_s 3000)
   set(long_timeout_s 6000)
+elseif(QBD_SANITIZE) # A sanitizer is about three times slower.
+  set(timeout_s 900)
 endif()
 
 # unit_tests(FOLDER PATTERNS... USES LIBRARIES...) adds each FOLDER/test_PATTERN.c that no earlier
