@@ -65,10 +65,13 @@ static void reply(struct operation *op, unsigned status)
         done, "running", running, "total_bytes", (json_int_t)total, "left_bytes", (json_int_t)left,
         "blocked", label->rewrite == kind ? rule_rewrite_obstacle(v) : NULL, "rollback",
         kind == LABEL_REWRITE_ROLLBACK ? describe_rollback(v) : NULL, "trial", trial);
-    if (container_of(op, struct rewrite, op)->splits_list)
+
+    json_t *outcome = json_object_get(state, "rollback");
+    if (outcome && container_of(op, struct rewrite, op)->splits_list)
         json_object_set_new(
-            state, "warnings",
-            json_pack("[s]", "the rollback of its list was stopped, so " ROLLBACK_SPLIT));
+            outcome, "message",
+            json_sprintf("%s; the rollback of its list was stopped, so " ROLLBACK_SPLIT,
+                         json_text(outcome, "message")));
     api_reply(op->rq, status, state);
 }
 

@@ -392,7 +392,6 @@ static int cancel_rollback(struct invocation *in)
     for (unsigned i = 0; volumes && i < list.n; i++) {
         const char *id = id_of(json_array_get(volumes, i));
         json_t *rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback", id);
-        output_warnings(in->name, rewrite);
         if (rewrite && in->option[VERB_FORCE])
             rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback?force=true", id);
         if (output_result(in, rewrite, "%s admits clients: %s", list.name[i],

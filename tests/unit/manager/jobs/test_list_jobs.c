@@ -439,7 +439,8 @@ TEST(a_cancel_after_the_decision_marks_the_unfinished_volumes)
     json_t *job = stall_after_decision();
     json_t *reply = ask("DELETE " ROLLBACK, db);
     assert_false(json_flag(reply, "running"));
-    assert_non_null(strstr(json_text_at(json_object_get(reply, "warnings"), 0), "may not match"));
+    assert_non_null(
+        strstr(json_text(json_object_get(reply, "rollback"), "message"), "may not match"));
     expect_end(job, "canceled");
     release_messages();
     assert_int_equal(json_array_size(events("rollback_job_canceled")), 1);
