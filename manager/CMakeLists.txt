@@ -3,8 +3,8 @@ add_compile_options(${QBD_COVERAGE_OPTIONS})
 
 # The qbd command links this library too, so that it works without a manager.
 library(qbd_analysis plan inventory health/common health metrics USES qbd_base m)
-library(qbd_manager catalog history login control space api jobs schedule mirror watch routes
-  routes/volume join . USES qbd_analysis qbd_volume)
+library(qbd_manager catalog history login control space api jobs schedule mirror watch config
+  routes routes/volume join . USES qbd_analysis qbd_volume)
 
 set(generated ${CMAKE_CURRENT_BINARY_DIR}/generated)
 execute_process(COMMAND ./generate_routes http/openapi.json ${generated}

@@ -50,6 +50,20 @@ static unsigned count_clones(const struct managed_volume *origin)
     return n;
 }
 
+json_t *expect_describe_properties(const struct managed_volume *v, const struct membership *m)
+{
+    const struct label *l = &m->label;
+    json_t *o = json_pack("{so}", "clients", client_list_split(label_clients(l)));
+    json_put_text(o, "class", l->disk_class);
+    json_put_flag(o, "heal_on_any_class", v->record.heals_on_any_class);
+    json_put_flag(o, "locality", user_wants_locality(v));
+    json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
+    json_put_count(o, "sector_size_bytes", label_sector_bytes(l));
+    json_put_count(o, "replicas", l->n_replicas);
+    property_describe_all(l, true, o);
+    return o;
+}
+
 json_t *expect_describe_volume(const struct managed_volume *v, const struct membership *m)
 {
     const struct label *l = &m->label;
@@ -59,19 +73,11 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
                          "clones", count_clones(v));
 
     json_auto_t *settings = settings_describe(v->manager);
-    json_t *o =
-        json_pack("{so so sO}", "clients", client_list_split(label_clients(l)), "rollback",
-                  health_rollback(l), "keep-trash", json_object_get(settings, "keep-trash"));
-
+    json_t *o = expect_describe_properties(v, m);
+    json_object_set_new(o, "rollback", health_rollback(l));
+    json_object_set(o, "keep-trash", json_object_get(settings, "keep-trash"));
     json_put_text(o, "name", l->name);
-    json_put_text(o, "class", l->disk_class);
     json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(l).writer.name));
-    json_put_flag(o, "heal_on_any_class", v->record.heals_on_any_class);
-    json_put_flag(o, "locality", user_wants_locality(v));
-    json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
-    json_put_count(o, "sector_size_bytes", label_sector_bytes(l));
-    json_put_count(o, "replicas", l->n_replicas);
-    property_describe_all(l, true, o);
     json_put_count(o, "snapshots_version", l->table_version);
     json_put_count(o, "clones", count_clones(v));
     json_put_count(o, "snapshots",

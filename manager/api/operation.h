@@ -60,6 +60,8 @@ json_t *expect_parse(const struct api_request *rq);
 /* Compares that parameter with `present`, which may be NULL, and takes the reference to it. It ends
  * the request if it returns false. operation_change() makes this check by itself. */
 bool expect_verify(struct api_request *rq, json_t *present);
+/* Returns the size and the properties of a volume, as a Volume (openapi.json) has them. */
+json_t *expect_describe_properties(const struct managed_volume *v, const struct membership *m);
 json_t *expect_describe_volume(const struct managed_volume *v, const struct membership *m);
 /* Calls the operation's `edit`, or refuses with -EBADE if the volume is not as the request
  * expects. */

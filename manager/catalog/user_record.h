@@ -7,6 +7,7 @@
 #include "manager/catalog/record.h"
 
 #define USER_KIND "user"
+#define USERS_MAX 256u
 
 enum user_role {
     USER_NONE,
@@ -21,7 +22,7 @@ struct user_record {
     const char *name; /* The key. */
     enum user_role role;
     const char *role_name; /* The stored name, even of an unknown role. It is only for reading. */
-    const char *hash;      /* Of the password, with its salt. */
+    const char *hash;      /* Of the password, with its salt. With "", no login succeeds. */
     uint64_t created_s;    /* In seconds since 1970. */
     struct record_author created_by;
     struct record_author password_by; /* The party that has last replaced the password. */

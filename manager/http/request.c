@@ -5,6 +5,8 @@
 #include <microhttpd.h>
 #include <stdlib.h>
 
+#include "base/api/config_limit.h"
+#include "base/input/json_text.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -80,9 +82,23 @@ void http_request_set_target(struct http_request *r, const char *target)
                           "repeat a parameter");
 }
 
+static bool takes_configuration(const struct http_request *r)
+{
+    return strcmp(r->path, CONFIG_PATH) == 0;
+}
+
+static size_t body_max_bytes(const struct http_request *r)
+{
+    return takes_configuration(r) ? CONFIG_MAX_BYTES : HTTP_BODY_MAX_BYTES;
+}
+
 static void fail_too_large(struct http_request *r)
 {
-    http_request_fail(r, 413, "too_large", "the body of a request must not exceed 64 KiB");
+    struct why why = {"the body of a request must not exceed 64 KiB"};
+    if (takes_configuration(r))
+        why_set(&why, "the file must not exceed %u MiB; divide its volumes among several files",
+                CONFIG_MAX_MIB);
+    http_request_fail(r, 413, "too_large", why.text);
 }
 
 static void take_bearer(struct http_request *r, const char *authorization)
@@ -156,7 +172,7 @@ static void check_origin(struct http_request *r, const struct http_site *site,
 void http_request_set_headers(struct http_request *r, const struct http_site *site,
                               const struct http_headers *h)
 {
-    if (h->content_length && strtoull(h->content_length, NULL, 10) > HTTP_BODY_MAX_BYTES)
+    if (h->content_length && strtoull(h->content_length, NULL, 10) > body_max_bytes(r))
         fail_too_large(r);
     if (h->authorization)
         take_bearer(r, h->authorization);
@@ -167,28 +183,29 @@ void http_request_set_headers(struct http_request *r, const struct http_site *si
 
 void http_request_add_body(struct http_request *r, const char *data, size_t len)
 {
-    if (len > HTTP_BODY_MAX_BYTES - r->body_len) {
+    if (len > body_max_bytes(r) - r->body_len) {
         fail_too_large(r);
         return;
     }
-    if (!r->body)
-        r->body = must_calloc(1, HTTP_BODY_MAX_BYTES);
+    if (!r->body || r->body_len + len > r->body_capacity) {
+        r->body_capacity = max_u64(HTTP_BODY_MAX_BYTES, 2 * (r->body_len + len));
+        r->body = must_realloc(r->body, r->body_capacity);
+    }
     memcpy(r->body + r->body_len, data, len);
     r->body_len += len;
 }
 
 bool http_request_finish(struct http_request *r)
 {
-    json_error_t error;
-    struct why why;
+    struct why reason, why;
     if (r->api.response.status || r->body_len == 0)
         return !r->api.response.status;
 
-    r->api.body = json_loadb(r->body, r->body_len, JSON_REJECT_DUPLICATES, &error);
-    if (json_is_object(r->api.body))
+    r->api.body = json_text_parse_object(r->body, r->body_len, &reason);
+    if (r->api.body)
         return true;
 
-    why_set(&why, "the body is not a JSON object: %s", r->api.body ? "it is an array" : error.text);
+    why_set(&why, "the body is not a JSON object: %s", reason.text);
     http_request_fail(r, 400, "invalid", why.text);
     return false;
 }

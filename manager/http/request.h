@@ -7,7 +7,7 @@
 #include "manager/routes/router.h"
 #include "manager/http/page.h"
 
-#define HTTP_BODY_MAX_BYTES 65536u
+#define HTTP_BODY_MAX_BYTES 65536u /* Only the configuration may be larger. */
 #define HTTP_TARGET_MAX_BYTES 1024u
 #define HTTP_BEARER_MAX_BYTES 128u
 #define HTTP_BINARY_TYPE "application/zstd"
@@ -36,7 +36,7 @@ struct http_request {
     char bearer[HTTP_BEARER_MAX_BYTES]; /* The bearer token, or "". */
     struct session_token session;       /* From the cookie. */
     char *body;
-    size_t body_len;
+    size_t body_len, body_capacity;
     struct pki_digest forwarded_key;
     json_t *forwarded; /* The caller as a standby has described it, or NULL. */
 

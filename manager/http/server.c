@@ -358,6 +358,23 @@ static void call_manager(struct http_server *s, struct http_request *r)
     }
 }
 
+/* Only a caller who may use the route gets a large body parsed. The request therefore first goes to
+ * the manager without its body, which the handler refuses. Returns true if it has come so far.
+ * Otherwise the request has its response. */
+static bool admit_large_body(struct http_server *s, struct http_request *r)
+{
+    if (r->body_len <= HTTP_BODY_MAX_BYTES)
+        return true;
+
+    http_queue_call(&s->queue, r);
+    if (!r->api.route || r->api.response.status != MHD_HTTP_BAD_REQUEST)
+        return false;
+
+    json_decref(r->api.response.json);
+    r->api.response = (struct api_response){0};
+    return true;
+}
+
 static void serve(struct http_server *s, struct client *c, struct MHD_Connection *connection)
 {
     struct http_request *r = &c->request;
@@ -380,7 +397,7 @@ static void serve(struct http_server *s, struct client *c, struct MHD_Connection
     }
 
     /* A parsed body can be far larger than its text, so it is not parsed before this point. */
-    if (http_request_finish(r))
+    if (admit_large_body(s, r) && http_request_finish(r))
         call_manager(s, r);
 
     if (response->leader[0])
@@ -425,6 +442,10 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *connection,
     if (*len) {
         http_request_add_body(r, data, *len);
         *len = 0;
+
+        /* The caller is not known yet, so a large body shares the limit of the replies. */
+        if (r->body_len > HTTP_BODY_MAX_BYTES)
+            quota_hold_reply(&s->quota, &c->quota, r->body_len);
         return MHD_YES;
     }
 

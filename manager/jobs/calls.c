@@ -11,6 +11,10 @@
 struct call {
     struct api_request rq;
     char path[64 + NAME_MAX_BYTES];
+    /* The call may outlast the request whose caller it stands for. */
+    char host[NAME_MAX_BYTES];
+    struct pki_digest key;
+    struct session_token session;
 };
 
 struct calls {
@@ -95,6 +99,31 @@ struct api_request *calls_add(struct calls *all, unsigned i, const char *method)
                                     .user = all,
                                     .manager = all->manager};
     return &call->rq;
+}
+
+struct api_request *calls_add_for(struct calls *all, unsigned i, const char *method,
+                                  const struct api_request *caller)
+{
+    struct api_request *rq = calls_add(all, i, method);
+    struct call *call = all->call[i];
+    rq->role = caller->is_elevated ? API_CLIENT : caller->role;
+    rq->is_of_job = rq->without_event = false;
+    TEXT_SET(rq->token, caller->token);
+    TEXT_SET(rq->address, caller->address);
+
+    if (caller->host) {
+        TEXT_SET(call->host, caller->host);
+        rq->host = call->host;
+    }
+    if (caller->key) {
+        call->key = *caller->key;
+        rq->key = &call->key;
+    }
+    if (caller->session) {
+        TEXT_SET(call->session.text, caller->session);
+        rq->session = call->session.text;
+    }
+    return rq;
 }
 
 void calls_submit(struct api_request *rq, const char *path, ...)

@@ -176,12 +176,20 @@ void route_get_settings(struct api_request *rq)
 void route_change_settings(struct api_request *rq)
 {
     struct why why = {"the request names no setting"};
-    if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, &why) < 0)
+    if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, &why) < 0) {
         api_fail(rq, 400, "invalid", "%s", why.text);
-    else if (expect_verify(rq, settings_describe(rq->manager)) &&
-             proposal_check(rq, (struct proposal){SETTINGS_KIND, "cluster", .changes = rq->body}) &&
-             request_check_stored(rq, settings_update(rq->manager, rq->body)))
-        api_reply_when_durable(rq, 200, settings_describe(rq->manager));
+        return;
+    }
+
+    json_auto_t *before = settings_describe(rq->manager);
+    if (!expect_verify(rq, json_incref(before)) ||
+        !proposal_check(rq, (struct proposal){SETTINGS_KIND, "cluster", .changes = rq->body}) ||
+        !request_check_stored(rq, settings_update(rq->manager, rq->body)))
+        return;
+
+    json_t *after = settings_describe(rq->manager);
+    rq->without_event |= json_equal(before, after);
+    api_reply_when_durable(rq, 200, after);
 }
 
 /* The replica of a dead drive cannot start to report a new build. If no process is left of it, its

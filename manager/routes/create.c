@@ -12,6 +12,7 @@
 #include "base/proto/disk_class.h"
 #include "base/proto/draft.h"
 #include "base/util/units.h"
+#include "manager/config/document.h"
 #include "manager/jobs/clone.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/template.h"
@@ -249,6 +250,27 @@ static bool is_same_kind(const struct creation *c, const struct label *existing)
            !((existing->flags ^ wanted->flags) & LABEL_SETTABLE_FLAGS);
 }
 
+/* Returns the name of a property that the request gives, and that the existing volume has with
+ * another value. Otherwise it returns NULL. */
+static const char *find_other_property(const struct creation *c, const struct managed_volume *v)
+{
+    /* A draft admits no client, and gets its properties when it is finished. */
+    if (draft_has_name(managed_name(v)))
+        return NULL;
+
+    json_auto_t *present = config_describe_volume(v);
+    for_each_property(p) {
+        json_t *value = json_object_get(c->op.rq->body, p->member);
+        if (!value || (p->type != PROPERTY_CLIENTS && !(p->traits & PROPERTY_RATE_LIMIT)))
+            continue;
+
+        json_auto_t *asked = json_is_array(value) ? config_sort_texts(value) : json_incref(value);
+        if (!json_equal(asked, json_object_get(present, p->member)))
+            return p->noun;
+    }
+    return NULL;
+}
+
 /* Answers a request whose name is in use. A repeated request finds the volume that the first one
  * created, so it succeeds if that volume matches it. */
 static void answer_for_existing(struct creation *c, const struct managed_volume *v)
@@ -272,6 +294,11 @@ static void answer_for_existing(struct creation *c, const struct managed_volume 
     else if (!is_same_kind(c, &ms->label))
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name already exists; choose another name");
+    else if (find_other_property(c, v))
+        operation_fail(&c->op, 409, "name_taken",
+                       "a volume with this name already exists, with another %s; choose another "
+                       "name",
+                       find_other_property(c, v));
     else if (c->template && !catalog_get(v->manager->term.catalog, SCHEDULE_KIND,
                                          schedule_key(group_key(v->id).text, c->template).text))
         operation_fail(

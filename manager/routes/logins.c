@@ -16,7 +16,6 @@
 #include "manager/login/throttle.h"
 #include "manager/routes/routes.h"
 
-#define USERS_MAX 256u
 #define PASSWORD_MIN_BYTES 8u
 #define PASSWORD_MAX_BYTES 256u
 #define MINUTE_NS (60 * NS_PER_S)
@@ -248,16 +247,17 @@ void route_list_users(struct api_request *rq)
     api_reply(rq, 200, health_sort(list));
 }
 
-/* Saves the record of a user with the hash of this password. */
+/* Saves the record of a user with the hash of this password, or with none if it is NULL. */
 static void store_user(struct api_request *rq, unsigned status, const char *name,
                        const char *password, struct user_record user)
 {
-    if (strlen(password) < PASSWORD_MIN_BYTES || strlen(password) > PASSWORD_MAX_BYTES) {
+    if (password &&
+        (strlen(password) < PASSWORD_MIN_BYTES || strlen(password) > PASSWORD_MAX_BYTES)) {
         api_fail(rq, 400, "invalid", "a password must have %u to %u characters", PASSWORD_MIN_BYTES,
                  PASSWORD_MAX_BYTES);
         return;
     }
-    if (!request_hash(rq, password, ""))
+    if (password && !request_hash(rq, password, ""))
         return;
 
     user.hash = rq->password.hash;
@@ -269,8 +269,10 @@ static void store_user(struct api_request *rq, unsigned status, const char *name
 
 void route_add_user(struct api_request *rq)
 {
-    const char *name, *password, *role;
-    if (!request_unpack(rq, "{ss ss ss}", "name", &name, "password", &password, "role", &role) ||
+    /* The configuration file has no passwords. */
+    const char *name, *password = NULL, *role;
+    if (!request_unpack(rq, rq->is_of_job ? "{ss s?s ss}" : "{ss ss ss}", "name", &name, "password",
+                        &password, "role", &role) ||
         !request_check_name(rq, "user", name))
         return;
 

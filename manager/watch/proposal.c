@@ -344,6 +344,15 @@ static uint64_t setting_s(const json_t *settings, const char *name)
     return parse_duration(json_text(settings, name), &ns) < 0 ? 0 : ns / NS_PER_S;
 }
 
+json_t *proposal_describe_settings(const json_t *settings)
+{
+    json_t *subject = json_object();
+    json_put_count(subject, "keep_trash_s", setting_s(settings, "keep-trash"));
+    json_put_count(subject, "heal_after_s", setting_s(settings, "heal-after"));
+    json_put_count(subject, "encrypts_data", json_text_is(settings, "encrypt-data", "on"));
+    return subject;
+}
+
 static void describe_cluster(struct outlook *o)
 {
     json_auto_t *settings = settings_describe(o->manager), *racks = json_object();
@@ -353,11 +362,8 @@ static void describe_cluster(struct outlook *o)
         if (o->disks[i].takes_data && *o->disks[i].rack)
             json_put_flag(racks, o->disks[i].rack, true);
 
-    json_t *subject = json_object();
+    json_t *subject = proposal_describe_settings(settings);
     json_put_count(subject, "racks", json_object_size(racks));
-    json_put_count(subject, "keep_trash_s", setting_s(settings, "keep-trash"));
-    json_put_count(subject, "heal_after_s", setting_s(settings, "heal-after"));
-    json_put_count(subject, "encrypts_data", json_text_is(settings, "encrypt-data", "on"));
     json_object_set_new(o->state, "cluster", subject);
 }
 

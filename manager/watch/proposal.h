@@ -30,4 +30,7 @@ bool proposal_check(struct api_request *rq, struct proposal proposal);
  * stays the caller's, and NULL deletes the record. It ends the request if it returns false. */
 bool proposal_store(struct api_request *rq, const char *kind, const char *key, json_t *changes);
 
+/* Returns the subject of base/api/protection.h for a result of settings_describe(). */
+json_t *proposal_describe_settings(const json_t *settings);
+
 #endif

@@ -66,7 +66,7 @@ async function send(method, url, body, signal) {
     try {
         const response = await fetch(url, {
             method,
-            body: body && JSON.stringify(body),
+            body: body instanceof Blob ? body : body && JSON.stringify(body),
             headers: body && { "Content-Type": "application/json" },
             cache: "no-store",
             /* A page that closes still cancels its listings. */

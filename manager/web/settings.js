@@ -2,6 +2,7 @@
 /* The screen of the cluster's settings, versions, format level and credentials. */
 import { watchAccess } from "./access.js";
 import { get, pick, request, requestIf } from "./api.js";
+import { configCard } from "./config.js";
 import { ask, choice, optionalField, toast } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -102,6 +103,7 @@ export function openSettings() {
             action("Change settings", changeSettings)),
         h("section.card", { "aria-label": "Version" }, show(state.status, versions)),
         card("Settings", null, show(settings, settingsTable)),
+        mayChange() && configCard(),
         accessCards && accessCards(),
     ];
     return { title: () => "Settings", describe };

@@ -88,7 +88,7 @@ const struct expectation expectations[] = {
      "site-remove disk-class drain drain-cancel lost-cancel disk-remove host-remove maintenance "
      "host-report restart restart-end settings upgrade token token-revoke token-check join renew "
      "client client-remove user user-password user-delete log-in log-out create-scheduled "
-     "template template-delete",
+     "template template-delete config",
                             ". . . . . . . . . . . . . . . ."},
     {0},
 };

@@ -204,6 +204,8 @@ const struct command commands[] = {
     /* The cluster and its users */
     {"settings", "PATCH /v1/settings {'keep-trash':'7h'}",
         {"/v1/settings", "'7h'"}},
+    {"config", "POST /v1/config {'version':1,'users':{'ann':{'role':'viewer'}}}",
+        {"/v1/users", "'ann'"}},
     {"upgrade", "POST /v1/upgrade {}",
         {"/v1/book", "!'level':1"}, .may_be_in_effect = true},
     {"rebuild-catalog", "POST /v1/catalog {'rebuild':true}",

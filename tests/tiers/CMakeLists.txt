@@ -77,6 +77,7 @@ set(rows
   "cluster/api                  full     nightly  -     15"
   "cluster/interfaces           full     nightly  -     25"
   "cluster/trust                full     nightly  -     70"
+  "cluster/config               full     nightly  -     12"
   "cluster/logins               quick    nightly  -     8"
   "cluster/web_network          full     nightly  -     12"
   "cluster/events               full     nightly  -     30"

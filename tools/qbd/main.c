@@ -40,6 +40,8 @@ static const struct subcommand subcommands[] = {
 
     {"cluster", command_cluster, .summary = "Create or join a cluster, and change its settings",
      .heading = "Run a cluster"},
+    {"config", command_config,
+     .summary = "Describe the cluster in one file, and make it match such a file"},
     {"local", command_local, .summary = "Run a complete cluster on this machine"},
     {"host", command_host, .summary = "List hosts, and prepare their maintenance or removal"},
     {"disk", command_disk, .summary = "Add, list, drain and remove disks"},
@@ -88,7 +90,6 @@ static const char *const other_words[][2] = {
     {"start", "qbd cluster start"},
     {"stop", "qbd cluster stop"},
     {"upgrade", "qbd cluster upgrade"},
-    {"config", "qbd cluster get or qbd cluster set"},
     {"settings", "qbd cluster get or qbd cluster set"},
     {"create", "qbd volume create"},
     {"list", "qbd volume list"},

@@ -26,6 +26,7 @@ struct alteration {
     char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
     struct referrers referrers; /* Before a rename. */
+    bool has_effect;            /* The label or the record was not yet as the request wants it. */
 };
 
 static bool asks_for(const struct alteration *a, const char *key)
@@ -171,7 +172,7 @@ static bool only_places(const struct alteration *a)
 /* The edit of a change. Its steps take effect together, or not at all. */
 static int alter(struct change *c, struct membership *m)
 {
-    const struct alteration *a = c->user;
+    struct alteration *a = c->user;
     const struct membership before = *m;
 
     /* A volume that is only hidden gets the code `refused` here, for compatibility. */
@@ -189,6 +190,7 @@ static int alter(struct change *c, struct membership *m)
     if (err < 0)
         return err;
     alter_properties(a, &m->label);
+    a->has_effect |= memcmp(m, &before, sizeof before) != 0;
 
     /* A growth that is refused must create no groups. */
     err = permission_check_edit(c, &before, m);
@@ -257,6 +259,7 @@ static void reply_altered(struct operation *op)
     if (a->name)
         leave_mirror_if_renamed(op, json_object_get(volume, "warnings"));
 
+    op->rq->without_event |= !a->has_effect && op->rq->route->handle == route_change_volume;
     api_reply(op->rq, 200, volume);
     overview_free(&v);
 }
@@ -276,7 +279,7 @@ static int record_rename(struct managed_volume *v, const char *name)
 }
 
 /* The record has these properties, because only the manager reads them. */
-static int record_properties(const struct alteration *a)
+static int record_properties(struct alteration *a)
 {
     const json_t *body = a->op.rq->body;
     struct volume_record record = a->op.volume->record;
@@ -288,13 +291,16 @@ static int record_properties(const struct alteration *a)
     if (asks_for(a, "class"))
         record.spans_classes = !*class_of_volume(json_text(body, "class"));
 
+    json_auto_t *changes = fields_diff(volume_record_fields, &a->op.volume->record, &record);
+    a->has_effect |= json_object_size(changes) > 0;
+
     moves_wake(a->op.manager);
     return managed_update_record(a->op.volume, &record);
 }
 
 static void on_altered(struct operation *op)
 {
-    const struct alteration *a = container_of(op, struct alteration, op);
+    struct alteration *a = container_of(op, struct alteration, op);
     if (a->name && record_rename(op->volume, a->name))
         operation_fail(op, 507, "no_space", "its record is too long");
     else if (count_recorded(a) == 0 && !asks_for(a, "class"))

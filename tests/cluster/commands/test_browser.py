@@ -9,6 +9,7 @@ nothing. The page says when its data is out of date, and the console stays free 
 import http.server
 import json
 import os
+import pathlib
 import re
 import signal
 import socket
@@ -523,6 +524,30 @@ def test_settings(c, b):
     b.see(f"version {version}", "tbody")
 
 
+def test_config(t, c, b):
+    def choose(text):
+        pathlib.Path(t.path("cluster.json")).write_text(text, "utf-8-sig")
+        b.driver.find_element("name", "file").send_keys(t.path("cluster.json"))
+        b.press("Show changes")
+
+    b.press("Settings")
+    b.script("URL.createObjectURL = (b) => { b.text().then((s) => { window.saved = s; }); }")
+    b.script("HTMLAnchorElement.prototype.click = function () { window.file = this.download; }")
+    b.press("Download file")
+    text = wait_until("the download", lambda: b.script("return window.saved"))
+    require(text == c.tool("config", "export").stdout, f"the page has saved {text}")
+
+    b.press("Apply file")
+    b.see("File", "dialog")
+    choose('{"version": 1,\n"version": 1}')
+    b.see("line 2", "dialog")
+    choose('{"version": 1, "settings": {"heal-after": "3h"}}')
+    b.see("only after 3", "dialog")
+    b.confirm("Reduce protection and apply")
+    require(c.json("cluster", "get")["heal-after"] == "3h", "the file was not applied")
+    c.set("heal-after", "15m")
+
+
 def test_charts(t, c, b):
     load = t.load(c.uri_of("db"), "--size", 4 * MIB, "--workload", "write", "--rate", 500)
     open_volume(b, "db")
@@ -751,6 +776,7 @@ def scenario(t):
         test_addresses(b, page)
         test_help(b)
         test_settings(c, b)
+        test_config(t, c, b)
         test_properties(c, b)
         test_detach(c, b)
         test_selection(c, b)

@@ -372,6 +372,16 @@ def use_erasure(t, call, a, target):
     require("2+1" in a.qbd("volume", "list").stdout, "the list lacks the code")
 
 
+def use_config(call):
+    """The client of db prevents the new sector size."""
+    config = call("GET", "/v1/config")
+    config["templates"]["gold"]["keep"] += 1
+    config["volumes"]["db"]["schedules"]["default"]["keep"] += 1
+    require(call("POST", "/v1/config", config)["complete"], "a change has failed")
+    config["volumes"]["db"]["sector_size_bytes"] = 4096
+    require(call("POST", "/v1/config", config)["failed"], "no change has failed")
+
+
 def use_hosts(call, b):
     call("PATCH", "/v1/settings", {"rebalance": "off"})
     call("POST", "/v1/upgrade")
@@ -540,6 +550,7 @@ def scenario(t):
     use_clone(call)
     use_mirror(t, call)
     t.load(a.uri("db"), "--rate", 100, "--offset", 4 * MIB, "--size", MIB).wait_progress(100)
+    use_config(call)
     use_remote_client(call, a)
     use_local_client(call, a)
     use_writers_lock(call, a)

@@ -19,7 +19,7 @@ READING = """
     volume list, volume show, snapshot list, snapshot diff, schedule list, trash list, backup list,
     backup verify, backup open, cluster get, disk list, disk show, host list, host show, host name,
     host ok-to-stop, mirror list, site list, orphan list, user list, client list, status, top,
-    events, metrics, trace, doctor, support-bundle"""
+    events, metrics, config export, trace, doctor, support-bundle"""
 # These commands never send a change to the managers of a cluster of hosts.
 UNRELATED = "local, pki, bench"
 
@@ -94,6 +94,7 @@ ROWS = [
     Row("schedule set wal,db --name pair --every 1d --keep 2"),
     Row("schedule delete wal --name pair", "schedule", needs_yes=True),
     Row("volume set db replicas 2", "copies", ("volume set db replicas 3",)),
+    Row("config apply {dir}/fewer.json", "copies", ("volume set db replicas 3",), needs_yes=True),
     Row("volume set db class any"),
     Row("volume resize db 8M"),
     Row("volume allow db a2"),
@@ -207,6 +208,8 @@ class World:
         for name in "key", "key2":
             with open(t.path(name), "w", opener=lambda p, flags: os.open(p, flags, 0o600)) as f:
                 f.write(os.urandom(32).hex())
+        with open(t.path("fewer.json"), "w") as f:
+            f.write('{"version": 1, "volumes": {"db": {"replicas": 2}}}')
 
         for command in (
             *(f"host rack a{i} r{i}" for i in (1, 2, 3)),

@@ -70,7 +70,7 @@ ROUTES = [
     (OPERATORS | HYPERVISOR, "POST", "V/undelete V/rollback rollbacks"),
     (OPERATORS | HYPERVISOR, "PUT", "V/last-backup V/reservation"),
     (OPERATORS | HYPERVISOR, "DELETE", "V/flatten V/rollback"),
-    (OPERATORS, "GET POST", "users tokens clients backup-jobs"),
+    (OPERATORS, "GET POST", "users tokens clients backup-jobs config"),
     (OPERATORS, "GET DELETE", "backup-jobs/{}"),
     (OPERATORS, "DELETE", "jobs/{}"),
     (OPERATORS, "GET", "jobs"),

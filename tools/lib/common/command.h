@@ -32,6 +32,7 @@ int command_attach(int argc, char **argv);
 int command_backup(int argc, char **argv);
 int command_bench(int argc, char **argv);
 int command_cluster(int argc, char **argv);
+int command_config(int argc, char **argv);
 int command_disk(int argc, char **argv);
 int command_events(int argc, char **argv);
 int command_client(int argc, char **argv);

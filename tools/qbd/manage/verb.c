@@ -341,6 +341,8 @@ static const char *other_command(const char *noun, const char *verb)
         {"qbd cluster", "info", "qbd status"},
         {"qbd cluster", "create", "qbd cluster init"},
         {"qbd cluster", "leave", "qbd host remove"},
+        {"qbd config", "get", "qbd cluster get"},
+        {"qbd config", "set", "qbd cluster set"},
         {"qbd disk", "replace",
          "qbd disk add for the new drive, and then qbd rebuild for a lost "
          "disk, or qbd disk drain for one that works"},
