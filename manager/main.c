@@ -11,6 +11,7 @@
 #include "base/uring/uring.h"
 #include "base/uring/clock.h"
 #include "manager/manager.h"
+#include "manager/schedule/time_of_day.h"
 #include "manager/http/page.h"
 #include "manager/http/server.h"
 #include "manager/jobs/process.h"
@@ -222,5 +223,6 @@ int main(int argc, char **argv)
 
     log_open(d.node.config.node.name, d.common.log_level);
     signal(SIGPIPE, SIG_IGN);
+    time_of_day_init();
     return log_start_writer() < 0 ? 1 : run(&d);
 }

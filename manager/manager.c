@@ -10,6 +10,7 @@
 #include "manager/listener.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/claims.h"
+#include "manager/schedule/default_schedule.h"
 #include "manager/schedule/scheduler.h"
 #include "nbdserver/volume/volume.h"
 
@@ -35,6 +36,7 @@ static void on_tick(struct manager *m)
     if (!manager_leads(m))
         return;
 
+    default_schedule_tick(m);
     scheduler_tick(m->scheduler);
     list_jobs_tick(m);
     rollback_announce_ends(m);
@@ -76,6 +78,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .on_term_begin = observer_begin,
                           .submit = router_submit,
                           .on_tick = on_tick,
+                          .needs_tombstone = default_schedule_exists,
                           .on_term_end = on_term_end};
     list_init(&m->operations);
     list_init(&m->list_jobs);

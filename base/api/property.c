@@ -87,7 +87,11 @@ const struct property property_table[] = {
      .rule = "the valid name of a template (see `qbd schedule list --templates`)",
      .is_valid_text = parse_is_valid_name, .option_value = "TEMPLATE",
      .option_help = "Give the volume a schedule from this template",
-     .key_help = "A template, whose schedule the volume then follows"},
+     .key_help = "A template to follow; NAME may be a list, as in db,wal"},
+
+    {"default-schedule", "default_schedule", PROPERTY_SWITCH,
+     .traits = PROPERTY_CHANGES | PROPERTY_IN_STORAGE_CLASS | PROPERTY_IN_PAGE,
+     .noun = "default schedule", .key_help = "Follow the cluster's default-schedule: on or off"},
 
     {"sector-size", "sector_size_bytes", PROPERTY_SIZE,
      .traits = PROPERTY_AT_CREATION | PROPERTY_CHANGES | PROPERTY_IN_STORAGE_CLASS |

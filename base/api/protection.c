@@ -212,13 +212,28 @@ static void compare_schedule(struct comparison *c, const char *name, const json_
                has_backups ? " and backups" : "", name, duration(interval_s(after)).s);
 }
 
+/* A new schedule takes the place of the default one, whatever its name. Returns NULL if there is
+ * none. */
+static const json_t *find_successor(const struct comparison *c)
+{
+    const char *name;
+    json_t *schedule, *all = json_object_get(c->after, "schedules");
+    json_object_foreach(all, name, schedule)
+        if (!json_object_get(json_object_get(c->before, "schedules"), name))
+            return schedule;
+    return NULL;
+}
+
 static void compare_schedules(struct comparison *c)
 {
     const char *name;
     json_t *schedule, *all = json_object_get(c->before, "schedules");
-    json_object_foreach(all, name, schedule)
-        compare_schedule(c, name, schedule,
-                         json_object_get(json_object_get(c->after, "schedules"), name));
+    json_object_foreach(all, name, schedule) {
+        const json_t *after = json_object_get(json_object_get(c->after, "schedules"), name);
+        if (!after && json_flag(schedule, "by_default"))
+            after = find_successor(c);
+        compare_schedule(c, name, schedule, after);
+    }
 }
 
 /* ---- mirrors and the cluster ---- */

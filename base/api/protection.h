@@ -11,7 +11,8 @@
  *   domains            the number of failure domains (racks, or else hosts) that have a voter
  *   survives_domain    1 if a majority outlives the failure of any one of those domains
  *   schedules          a name -> every, keep, keep_backups, target and key_file, as in the API,
- *                      and left_backups, the most backups that it has left in a former target
+ *                      left_backups, the most backups that it has left in a former target, and
+ *                      by_default, which says that it comes from the setting default-schedule
  *   mirror, way_back   the other site, if the mirror can work now, and after a switch
  *   mirror_every_s     the interval of the rounds that this site fetches
  *   racks              the number of racks that can take copies

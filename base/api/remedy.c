@@ -136,6 +136,8 @@ static const struct remedy remedies[] = {
      "run `qbd snapshot delete {volume}@{snapshot} --deferred`",
      "delete the snapshot {snapshot}",
      "DELETE", .path = "/v1/volumes/{id}/snapshots/{snapshot}?deferred=true"},
+    {"set_default_schedule", "run `qbd cluster set default-schedule TEMPLATE`",
+     .neutral = "change the setting default-schedule"},
     {"create_template template", "create it with `qbd schedule set --template {template}`",
      .neutral = "create the template {template}"},
     {"delete_orphan id", "run `qbd orphan delete {id}`", "delete the orphan {id}",

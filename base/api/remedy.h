@@ -102,6 +102,9 @@
 #define DO_DELETE_SNAPSHOT REMEDY("delete_snapshot %s %s %" PRIu64)
 #define DO_DELETE_ORPHAN REMEDY("delete_orphan %" PRIu64)
 #define DO_CREATE_TEMPLATE REMEDY("create_template %s")
+#define DO_OPT_OUT REMEDY("set_property %s default-schedule off")
+#define DO_OPT_A_VOLUME_OUT REMEDY("set_property ? default-schedule off")
+#define DO_SET_DEFAULT_SCHEDULE REMEDY("set_default_schedule")
 #define DO_HAND_TO_CSI REMEDY("set_property %s csi on")
 
 /* Actions that need a shell on a host. */

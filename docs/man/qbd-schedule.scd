@@ -4,8 +4,13 @@ A *schedule* takes snapshots of a volume regularly, optionally makes a backup of
 its own old ones. Each run also verifies a part of the backups, so that all their data is read in
 30 days. A volume can have several schedules with different names.
 
-The first run begins at once, so *list* shows
-within seconds whether the schedule works. *qbd-status*(8) warns if a later run fails or is overdue.
+The first run begins at once, so *list* shows within seconds whether the schedule works. Its state
+is _waiting_ until its first snapshot, and with a target until its first backup. *qbd-status*(8)
+warns if a later run fails or is overdue.
+
+*qbd cluster set default-schedule* _TEMPLATE_ gives that schedule to every volume that has none of
+its own, unless it has the property *default-schedule off*. It first runs on a volume after one
+interval. Its backups of a destroyed volume expire at their usual age.
 
 A target in S3 that has no backups yet needs *--key-file* or *--no-encryption*.
 
@@ -48,6 +53,12 @@ Let an existing volume follow it:
 
 ```
 qbd volume set db schedule hourly
+```
+
+Protect all other volumes with it:
+
+```
+qbd cluster set default-schedule hourly
 ```
 
 # SEE ALSO

@@ -15,6 +15,7 @@ const struct field settings_record_fields[] = {
     {FIELD("keep-trash", settings_record, text[SETTING_KEEP_TRASH])},
     {FIELD("default-clients", settings_record, default_clients)},
     {FIELD("default-class", settings_record, default_class)},
+    {FIELD("default-schedule", settings_record, default_schedule)},
     {FIELD("chosen_class", settings_record, chosen_class)},
     {0},
 };

@@ -28,7 +28,8 @@ struct settings_record {
     /* The settings as the operator wrote them. One that was never changed is "". */
     const char *text[N_SETTINGS];
     const char *default_clients, *default_class;
-    const char *chosen_class; /* The default class that the manager has chosen, or "". */
+    const char *default_schedule; /* The name of a template, or "". */
+    const char *chosen_class;     /* The default class that the manager has chosen, or "". */
 };
 
 extern const struct field settings_record_fields[];

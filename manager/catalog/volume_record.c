@@ -41,6 +41,7 @@ const struct field volume_record_fields[] = {
     {FIELD_AS(FIELD_JSON_ARRAY, "members", volume_record, members)},
     {FIELD("base", volume_record, base)},
     {FIELD("locality", volume_record, locality), .is_true_if_missing = true},
+    {FIELD("default_schedule", volume_record, default_schedule), .is_true_if_missing = true},
     {FIELD("heal_on_any_class", volume_record, heals_on_any_class)},
     {FIELD("spans_classes", volume_record, spans_classes)},
     {FIELD_STRUCT_OF(move_fields, "move", volume_record, move)},

@@ -57,6 +57,7 @@ struct volume_record {
     const char *base; /* The key of the volume that may have a pin for this one. */
 
     bool locality;           /* The operator's setting. It is true if the member is missing. */
+    bool default_schedule;   /* Likewise. */
     bool heals_on_any_class; /* Likewise, but it is false then. */
     bool spans_classes;      /* The operator has asked for the class "any". */
     struct requested_move move;

@@ -143,8 +143,9 @@ struct managed_volume {
     /* Its present record, because a search of the catalog is slow. Only managed.c sets it. */
     struct volume_record record;
     bool orphan;
-    enum health_level health; /* At the last check by manager/watch/observer.c. */
-    unsigned n_operations;    /* The API requests that work on the volume. */
+    bool lacks_default_schedule; /* The last attempt to give it that schedule has failed. */
+    enum health_level health;    /* At the last check by manager/watch/observer.c. */
+    unsigned n_operations;       /* The API requests that work on the volume. */
     struct {
         char name[NAME_MAX_BYTES];
         uint64_t opened_ns;  /* When it last answered a command, or 0. */
@@ -277,6 +278,8 @@ struct manager {
     void (*on_term_begin)(struct manager *m); /* Called when term.leading has become true. */
     void (*on_tick)(struct manager *m);       /* Called once in each poll_ns. */
     void (*on_term_end)(struct manager *m);
+    /* Returns true while another record needs the tombstone as proof of the volume's end. */
+    bool (*needs_tombstone)(const struct managed_volume *v);
     struct scheduler *scheduler;
     struct mirrors *mirrors;
     struct cluster_observer *observer; /* NULL unless term.leading is true. */
@@ -346,6 +349,9 @@ uint64_t settings_heal_after_ns(const struct manager *m);
 uint32_t settings_keep_trash_s(const struct manager *m);
 bool settings_rebalance(const struct manager *m);
 const char *settings_default_clients(const struct manager *m);
+#define DEFAULT_SCHEDULE "default-schedule"
+/* Returns the name of a template, or "". It is valid until the settings change. */
+const char *settings_default_schedule(const struct manager *m);
 /* Like client_list_add(), but it also applies require-tls. */
 MUST_USE int settings_check_clients(json_t *clients, bool require_tls,
                                     char list[LABEL_CLIENTS_BYTES], struct why *why);

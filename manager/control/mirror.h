@@ -10,6 +10,7 @@
 #include "manager/catalog/site_record.h"
 #include "manager/control/control.h"
 
+#define MIRROR_HISTORY "history" /* The schedule that a run sets at a secondary. */
 #define ROLE_BIT(role) (1u << MIRROR_##role)
 
 /* Returns the conditions as whose owner a mirror acts. With force, it ends the attachments. */

@@ -253,9 +253,11 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
 
     if (record == RECORD_DELETED) {
         /* M14: the tombstone stays until every disk has reported that it has no member. */
-        if (rule_volume_has_vanished(v) && !managed_recorded_origin(v))
+        bool is_gone = rule_volume_has_vanished(v) && !managed_recorded_origin(v);
+        if (is_gone && !v->manager->needs_tombstone(v))
             managed_delete_record(v);
-        else if (!catalog_is_durable(v->manager->term.catalog, VOLUME_KIND, group_key(v->id).text))
+        else if (is_gone ||
+                 !catalog_is_durable(v->manager->term.catalog, VOLUME_KIND, group_key(v->id).text))
             check_again(v);
         else
             await_listings(&v->first);

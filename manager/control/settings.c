@@ -11,6 +11,7 @@
 #include "base/api/resync_rate.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
+#include "manager/catalog/template_record.h"
 #include "manager/control/control.h"
 
 #define HEAL_AFTER_DEFAULT_NS (15 * 60 * NS_PER_S)
@@ -121,6 +122,11 @@ const char *settings_default_clients(const struct manager *m)
     return record_of(m).default_clients;
 }
 
+const char *settings_default_schedule(const struct manager *m)
+{
+    return record_of(m).default_schedule;
+}
+
 int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CLIENTS_BYTES],
                            struct why *why)
 {
@@ -158,6 +164,21 @@ static int check_default_class(const struct manager *m, const char *name, struct
                         "`qbd disk list`), " CLASS_ANY " or " DEFAULT_CLASS_AUTO);
 }
 
+/* Also turns the word none into "". */
+static int check_default_schedule(const struct manager *m, json_t *value, struct why *why)
+{
+    const char *name = json_string_value(value);
+    if (!name)
+        return why_set(why, "the value of " DEFAULT_SCHEDULE " must be a string");
+
+    if (!*name || template_record_get(m->term.catalog, name).exists)
+        return 0;
+    if (strcmp(name, "none") == 0)
+        return json_string_set(value, "");
+    return why_set(why, "the value of " DEFAULT_SCHEDULE " must be none, or the name of a schedule "
+                        "template; " SEE_TEMPLATES);
+}
+
 json_t *settings_describe(const struct manager *m)
 {
     json_t *all = json_object();
@@ -172,6 +193,7 @@ json_t *settings_describe(const struct manager *m)
     const char *default_class = record_of(m).default_class;
     json_put_text(all, DEFAULT_CLIENTS, settings_default_clients(m));
     json_put_text(all, DEFAULT_CLASS, *default_class ? default_class : DEFAULT_CLASS_AUTO);
+    json_put_text(all, DEFAULT_SCHEDULE, settings_default_schedule(m));
     return all;
 }
 
@@ -192,6 +214,12 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
 
         if (strcmp(key, DEFAULT_CLASS) == 0) {
             if (check_default_class(m, json_text(changes, key), why) < 0)
+                return -EINVAL;
+            continue;
+        }
+
+        if (strcmp(key, DEFAULT_SCHEDULE) == 0) {
+            if (check_default_schedule(m, value, why) < 0)
                 return -EINVAL;
             continue;
         }
@@ -237,6 +265,7 @@ int settings_update(struct manager *m, json_t *changes)
         record.text[id] = json_text_or(changes, settings[id].name, record.text[id]);
     record.default_clients = json_text_or(changes, DEFAULT_CLIENTS, record.default_clients);
     record.default_class = json_text_or(changes, DEFAULT_CLASS, record.default_class);
+    record.default_schedule = json_text_or(changes, DEFAULT_SCHEDULE, record.default_schedule);
     return save(m, &record);
 }
 

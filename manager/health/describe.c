@@ -384,6 +384,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     json_put_count(o, "connections", v.n_clients);
     if (in->describe)
         in->describe(in->user, g, o);
+    health_add_backup(in, g->id, o);
 
     add_label(o, g, detailed);
     add_clients(o, in, g);

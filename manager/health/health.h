@@ -70,6 +70,29 @@ struct health_facts {
     const char *locality_state;   /* As in a VOLUME (openapi.json) that lacks a local copy. */
 };
 
+/* A schedule that has failed or is overdue. */
+struct health_schedule {
+    uint64_t volume_id;
+    const char *volume, *name;
+    bool has_failed;
+    struct why cause;
+};
+
+enum coverage_state {
+    COVERAGE_LEFT_OUT, /* The volume is unfinished, deleted, temporary or a secondary. */
+    COVERAGE_RECENT,   /* Its newest backup is at most a day or two intervals old. */
+    COVERAGE_WAITING,  /* Its schedule is on time for the first backup. */
+    COVERAGE_OPTED_OUT,
+    COVERAGE_MISSING,
+    N_COVERAGE_STATES
+};
+
+struct health_backup {
+    enum coverage_state state;
+    bool has_age;
+    uint64_t age_s; /* Of the data in the volume's newest backup. */
+};
+
 struct health_input {
     const struct inventory *inventory;
     uint64_t now_ns;
@@ -92,17 +115,23 @@ struct health_input {
     uint32_t n_kept;
     uint32_t n_verifying; /* The former members that only wait for a verification. */
     uint32_t n_orphans, n_orphan_pins;
-    json_t *mirrors;         /* An array of Mirror (openapi.json). */
-    json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
-    uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
-    json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
-    json_t *late_hosts;      /* The names of the storage hosts that may lack a removal. */
-    json_t *host_records;    /* A host -> its record, for host_record_decode(). */
+    json_t *mirrors;   /* An array of Mirror (openapi.json). */
+    json_t *schedules; /* An array of SCHEDULE (openapi.json), whose figures the metrics pass on. */
+    bool knows_schedules; /* The next four fields are set. */
+    uint32_t n_schedules;
+    const struct health_schedule *faults;
+    uint32_t n_faults;
+    const char *expiry_error; /* Why the backups of a destroyed volume stay, or NULL. */
+    bool expects_backups;     /* The default schedule has a target. */
+    json_t *host_reports;     /* A host -> its HostReport (openapi.json), with `received_ns`. */
+    json_t *late_hosts;       /* The names of the storage hosts that may lack a removal. */
+    json_t *host_records;     /* A host -> its record, for host_record_decode(). */
     struct leftovers leftovers;
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);
     struct health_facts (*facts_of)(void *user, uint64_t volume);
+    struct health_backup (*backup_of)(void *user, uint64_t volume);
     /* Returns the fraction of a volume's snapshot bytes that only clones in the trash keep. It is
      * too costly for facts_of(). */
     double (*trash_share)(void *user, uint64_t volume);

@@ -155,6 +155,17 @@ struct schedule_counts {
     uint64_t n, n_failed, n_overdue;
 };
 struct schedule_counts health_check_schedules(const struct health_input *in, struct problems *p);
+
+struct backup_counts {
+    uint64_t n, by_state[N_COVERAGE_STATES]; /* `n` lacks the volumes that are left out. */
+    uint64_t oldest_s;                       /* The greatest age of a recent backup. */
+    const char *example;                     /* A volume whose backup is missing, or NULL. */
+};
+struct backup_counts health_check_backups(const struct health_input *in, struct problems *p);
+/* Returns the member `backups` of the status. */
+json_t *health_describe_backups(const struct backup_counts *counts);
+/* Adds the members about backups to the description of a volume. */
+void health_add_backup(const struct health_input *in, uint64_t id, json_t *volume);
 void health_check_mirrors(const struct health_input *in, struct problems *p);
 
 /* ---- remote_clients.c ---- */

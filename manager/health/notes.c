@@ -156,6 +156,16 @@ static void note_attachments(json_t *notes, const struct totals *t)
                  t->absent_writers.example->name, t->absent_writers.id);
 }
 
+/* With a default schedule, a missing backup is a problem instead. */
+static void note_backups(json_t *notes, const struct health_input *in, const struct totals *t)
+{
+    if (t->backups.example && !in->expects_backups)
+        add_note(notes, "no_default_backups",
+                 "volumes without a recent backup: %" PRIu64
+                 ", such as %s; to back up all volumes, " DO_SET_DEFAULT_SCHEDULE,
+                 t->backups.by_state[COVERAGE_MISSING], t->backups.example);
+}
+
 json_t *notes_describe(const struct health_input *in, const struct totals *t)
 {
     json_t *notes = json_array();
@@ -164,6 +174,7 @@ json_t *notes_describe(const struct health_input *in, const struct totals *t)
     note_volatile_disks(notes, in->inventory);
     note_space(notes, t);
     note_deleted_volumes(notes, t);
+    note_backups(notes, in, t);
     note_work(notes, in, t);
     note_attachments(notes, t);
 

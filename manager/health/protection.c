@@ -1,43 +1,131 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The problems of schedules. The scheduler judges them. */
+/* The problems of schedules, and the volumes without a backup. manager/watch/coverage.c judges
+ * each of them. */
 #include "manager/health/health_internal.h"
 
-#include <stdlib.h>
+#define DAY_S 86400u
 
 struct schedule_counts health_check_schedules(const struct health_input *in, struct problems *p)
 {
-    struct schedule_counts counts = {.n = json_array_size(in->schedules) + in->n_ok_schedules};
-    size_t i;
-    json_t *s;
+    struct schedule_counts counts = {.n = in->n_schedules};
 
-    json_array_foreach(in->schedules, i, s) {
-        const char *state = json_text_or(s, "state", "failed"),
-                   *volume = json_text_or(s, "volume", "");
-        if (strcmp(state, "ok") == 0)
-            continue;
+    for (uint32_t i = 0; i < in->n_faults; i++) {
+        const struct health_schedule *s = &in->faults[i];
+        counts.n_failed += s->has_failed;
+        counts.n_overdue += !s->has_failed;
 
-        bool has_failed = strcmp(state, "failed") == 0;
-        counts.n_failed += has_failed;
-        counts.n_overdue += !has_failed;
-
-        const char *name = json_text_or(s, "name", "");
-        problems_select(p, strtoull(json_text_or(s, "volume_id", "0"), NULL, 10), volume);
-        if (has_failed)
+        problems_select(p, s->volume_id, s->volume);
+        if (s->has_failed)
             problems_add(p, HEALTH_WARNING, "schedule_failed", "",
                          "Remove the cause. The schedule tries again by itself. " SEE_SCHEDULES
                          " for the error of each schedule. If a target is full, " SEE_BACKUPS
                          ", and let the schedule keep fewer backups.",
-                         "the schedule %s of %s has failed: %s", name, volume,
-                         json_text_or(s, "error", ""));
+                         "the schedule %s of %s has failed: %s", s->name, s->volume, s->cause.text);
         else
             problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
                          SEE_SCHEDULES ". If the schedule waits for a mirror, follow the advice "
                                        "for that mirror. If it does not catch up otherwise, choose "
                                        "a longer interval, a higher rate or a faster target.",
-                         "the schedule %s of %s is overdue: %s", name, volume,
-                         json_text_or(s, "error", ""));
+                         "the schedule %s of %s is overdue: %s", s->name, s->volume, s->cause.text);
     }
+    problems_select(p, 0, NULL);
+
+    if (in->expiry_error)
+        problems_add(p, HEALTH_WARNING, "expiry_failed", "",
+                     "Remove the cause. The manager tries again by itself.",
+                     "the expired backups of a destroyed volume cannot be deleted: %s",
+                     in->expiry_error);
+    return counts;
+}
+
+/* ---- backups ---- */
+
+static void check_backup(const struct health_input *in, uint64_t id, const char *name,
+                         struct backup_counts *counts, struct problems *p)
+{
+    struct health_backup b = in->backup_of(in->user, id);
+    counts->n += b.state != COVERAGE_LEFT_OUT;
+    counts->by_state[b.state]++;
+    if (b.state == COVERAGE_RECENT)
+        counts->oldest_s = max_u64(counts->oldest_s, b.age_s);
+    if (b.state != COVERAGE_MISSING)
+        return;
+
+    counts->example = counts->example ? counts->example : name;
+    if (!in->expects_backups)
+        return;
+
+    problems_select(p, id, name);
+    problems_add(p, HEALTH_WARNING, "backup_missing", "",
+                 SEE_SCHEDULES ". Repair the volume's schedule, or give it a target, because a "
+                               "volume with a schedule of its own does not follow the default one. "
+                               "If the volume needs no backups, " DO_OPT_A_VOLUME_OUT ".",
+                 "there is no recent backup");
+}
+
+struct backup_counts health_check_backups(const struct health_input *in, struct problems *p)
+{
+    const struct inventory *inv = in->inventory;
+    struct backup_counts counts = {0};
+    if (!in->backup_of)
+        return counts;
+
+    for (uint32_t i = 0; i < inv->n_groups; i++)
+        if (health_is_volume(in, inv->groups[i]))
+            check_backup(in, inv->groups[i]->id, inv->groups[i]->membership.label.name, &counts, p);
+    for (uint32_t i = 0; i < in->n_missing; i++)
+        check_backup(in, in->missing[i].id, in->missing[i].name, &counts, p);
 
     problems_select(p, 0, NULL);
     return counts;
+}
+
+/* A backup of a daily or a weekly schedule can be older than a day without being late. The sentence
+ * then names the days that cover all backups that it counts. */
+static json_t *summarize(const struct backup_counts *counts)
+{
+    uint64_t n_days = (counts->oldest_s + DAY_S - 1) / DAY_S;
+    uint64_t n_recent = counts->by_state[COVERAGE_RECENT];
+    uint64_t n_waiting = counts->by_state[COVERAGE_WAITING];
+    uint64_t n_opted_out = counts->by_state[COVERAGE_OPTED_OUT];
+    char span[32] = "day", waiting[64] = "", opted_out[64] = "";
+
+    if (n_days > 1)
+        snprintf(span, sizeof span, "%" PRIu64 " days", n_days);
+    if (n_waiting > 0)
+        snprintf(waiting, sizeof waiting, "; %" PRIu64 " %s for the first one", n_waiting,
+                 n_waiting == 1 ? "waits" : "wait");
+    if (n_opted_out > 0)
+        snprintf(opted_out, sizeof opted_out, "; %" PRIu64 " %s opted out", n_opted_out,
+                 n_opted_out == 1 ? "has" : "have");
+
+    return json_sprintf("%" PRIu64 " of %" PRIu64 " %s a backup from the last %s%s%s", n_recent,
+                        counts->n, counts->n == 1 ? "volume has" : "volumes have", span, waiting,
+                        opted_out);
+}
+
+static const char *const state_names[N_COVERAGE_STATES] = {[COVERAGE_LEFT_OUT] = "left_out",
+                                                           [COVERAGE_RECENT] = "recent",
+                                                           [COVERAGE_WAITING] = "waiting",
+                                                           [COVERAGE_OPTED_OUT] = "opted_out",
+                                                           [COVERAGE_MISSING] = "missing"};
+
+json_t *health_describe_backups(const struct backup_counts *counts)
+{
+    json_t *o = json_pack("{so}", "message", summarize(counts));
+    json_put_count(o, "volumes", counts->n);
+    for (enum coverage_state state = COVERAGE_RECENT; state < N_COVERAGE_STATES; state++)
+        json_put_count(o, state_names[state], counts->by_state[state]);
+    return o;
+}
+
+void health_add_backup(const struct health_input *in, uint64_t id, json_t *volume)
+{
+    if (!in->backup_of)
+        return;
+
+    struct health_backup b = in->backup_of(in->user, id);
+    json_put_text(volume, "backup_state", state_names[b.state]);
+    if (b.has_age)
+        json_put_count(volume, "backup_age_seconds", b.age_s);
 }

@@ -338,6 +338,8 @@ void totals_encode(const struct health_input *in, const struct totals *t, json_t
     json_object_set_new(status, "capacity", encode_capacity(in, t));
     json_object_set_new(status, "resync", encode_resync(t));
     json_object_set_new(status, "attachments", encode_attachments(t));
-    if (in->schedules)
+    if (in->backup_of)
+        json_object_set_new(status, "backups", health_describe_backups(&t->backups));
+    if (in->knows_schedules)
         json_object_set_new(status, "schedules", fields_encode(schedule_fields, &t->schedules));
 }

@@ -56,6 +56,7 @@ struct totals {
     char unfenced[UNFENCED_NAMED * (2 * NAME_MAX_BYTES + 8)];
 
     struct schedule_counts schedules;
+    struct backup_counts backups;
 };
 
 /* ---- totals.c ---- */

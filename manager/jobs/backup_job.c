@@ -172,7 +172,11 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
     struct why ids;
     why_set(&ids, "QBD_VOLUME_IDS=%s", job->volume_ids.text);
 
-    if (jobs->launcher && backup_request_check(job->request, &why) == 0) {
+    json_auto_t *checked = json_copy(job->request);
+    if ((job->flags & BACKUP_MAY_KEEP_NONE) && json_count(checked, "keep") == 0)
+        json_object_del(checked, "keep");
+
+    if (jobs->launcher && backup_request_check(checked, &why) == 0) {
         backup_request_to_command(job->request, job->flags, &command);
         command.launch.variable = run;
         command.launch.second_variable = ids.text;

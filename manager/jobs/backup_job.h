@@ -70,6 +70,8 @@ enum backup_job_flag {
     BACKUP_TARGET_EXISTS = 2,
     /* The scheduler limits such jobs itself, so they and the jobs of the API do not compete. */
     BACKUP_ADMITTED = 4,
+    /* The member `keep` of its request may be 0, which the API does not allow. */
+    BACKUP_MAY_KEEP_NONE = 16,
 };
 
 void backup_jobs_init(struct backup_jobs *jobs);

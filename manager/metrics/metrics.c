@@ -158,6 +158,11 @@ static void put_share(struct page *p, const struct metric_labels *volume,
     json_decref(detail);
 }
 
+static bool lacks_backup(const struct health_input *in, const struct inventory_group *g)
+{
+    return in->backup_of && in->backup_of(in->user, g->id).state == COVERAGE_MISSING;
+}
+
 static void put_volume(struct page *p, const struct inventory_group *g)
 {
     struct metric_labels labels = metrics_label(&p->cluster, "volume", g->membership.label.name);
@@ -171,6 +176,8 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     put_table(p, METRICS_VOLUME, &labels, described);
     json_decref(described);
 
+    if (p->in->backup_of)
+        put(p, METRIC_VOLUME_BACKUP_MISSING, &labels, lacks_backup(p->in, g));
     put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.weakest.n_full);
     put(p, METRIC_VOLUME_QUORUM, &labels,
         membership_is_majority(v.weakest.n_voters, v.weakest.n_up_to_date));
@@ -190,7 +197,7 @@ static void put_volume(struct page *p, const struct inventory_group *g)
 struct ranked {
     const struct inventory_group *group;
     enum health_level level;
-    bool in_use;
+    bool in_use, lacks_backup;
 };
 
 static int compare_ranks(const void *a, const void *b)
@@ -198,6 +205,8 @@ static int compare_ranks(const void *a, const void *b)
     const struct ranked *x = a, *y = b;
     if (x->level != y->level)
         return (int)y->level - (int)x->level;
+    if (x->lacks_backup != y->lacks_backup)
+        return y->lacks_backup - x->lacks_backup;
     if (x->in_use != y->in_use)
         return y->in_use - x->in_use;
     return (x->group->id > y->group->id) - (x->group->id < y->group->id);
@@ -214,7 +223,9 @@ static void put_volumes(struct page *p)
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         if (health_is_volume(p->in, inv->groups[i])) {
             health_check_volume(p->in, inv->groups[i], &problems, &v);
-            all[n++] = (struct ranked){inv->groups[i], v.level, v.leased};
+            all[n++] =
+                (struct ranked){inv->groups[i], v.level, v.leased,
+                                p->in->expects_backups && lacks_backup(p->in, inv->groups[i])};
         }
     }
     problems_free(&problems);
@@ -233,7 +244,8 @@ static void put_schedules(struct page *p, bool ok, uint32_t *n)
     size_t i;
     json_t *s;
     json_array_foreach(p->in->schedules, i, s) {
-        if (has_text(s, "state", "ok") != ok || (*n)++ >= VOLUMES_MAX)
+        bool is_faulty = has_text(s, "state", "failed") || has_text(s, "state", "overdue");
+        if (is_faulty == ok || (*n)++ >= VOLUMES_MAX)
             continue;
 
         struct metric_labels labels =

@@ -43,6 +43,10 @@ static const struct metric_row cluster_rows[] = {
           "Schedules whose last attempt has failed."),
     GAUGE("qbd_cluster_schedules_overdue", "schedules.overdue", PLAIN,
           "Schedules that have not failed, but whose snapshot or backup is late."),
+    GAUGE("qbd_cluster_backups_recent", "backups.recent", PLAIN,
+          "Volumes with a backup from the last day, or from the last two intervals."),
+    GAUGE("qbd_cluster_backups_missing", "backups.missing", PLAIN,
+          "Volumes without one that neither wait for their first backup nor have opted out."),
 };
 
 static const struct metric_row mirror_rows[] = {
@@ -74,6 +78,8 @@ static const struct metric_row volume_rows[] = {
     GAUGE("qbd_volume_temporary_bytes", "temporary_bytes", PLAIN,
           "Temporary fragments on all disks that answer. Absent without erasure coding."),
     GAUGE("qbd_volume_snapshots", "snapshots", PLAIN, "Snapshots of the volume, of at most 256."),
+    GAUGE("qbd_volume_backup_age_seconds", "backup_age_seconds", PLAIN,
+          "Age of the data in the volume's newest backup. Absent before the first one."),
     GAUGE("qbd_volume_iops_limit", "iops_limit", PLAIN,
           "Requests per second that the volume's clients may use, or 0 if there is no limit."),
     GAUGE("qbd_volume_bandwidth_limit_bytes_per_second", "bandwidth_limit_bytes", PLAIN,
@@ -353,6 +359,9 @@ const struct metric_family metrics_computed[METRICS_COMPUTED] = {
                               "Always 1. The labels give the front end's host and version."},
     [METRIC_MIRROR_OK] = {"qbd_mirror_ok", "gauge",
                           "0 if the mirror is behind or has two primaries, and otherwise 1."},
+    [METRIC_VOLUME_BACKUP_MISSING] = {"qbd_volume_backup_missing", "gauge",
+                                      "1 if the volume lacks a recent backup, and neither waits "
+                                      "for its first one nor has opted out."},
     [METRIC_SCHEDULE_OK] = {"qbd_schedule_ok", "gauge",
                             "0 if the schedule has failed or is overdue, and otherwise 1."},
     [METRIC_MANAGER_UP] = {"qbd_manager_up", "gauge",

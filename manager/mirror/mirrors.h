@@ -9,7 +9,6 @@
 #include "manager/jobs/launcher.h"
 #include "manager/mirror/turns.h"
 
-#define MIRROR_HISTORY "history" /* The schedule that a run sets at a secondary. */
 #define MIRROR_EVERY_MIN_S 5u
 #define MIRROR_EVERY_MAX_S 604800u
 

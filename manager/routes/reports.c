@@ -47,7 +47,7 @@ void route_get_status(struct api_request *rq)
 static json_t *render_metrics(struct api_request *rq, const struct overview *v)
 {
     const struct manager *m = rq->manager;
-    struct health_input in = v->in;
+    struct health_input in = m->term.leading ? overview_with_schedules(v) : v->in;
     in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog, "") : NULL;
     in.mirrors = m->term.leading ? mirrors_describe(m->mirrors) : NULL;
 

@@ -7,9 +7,15 @@
 #include "base/api/claim.h"
 #include "base/util/must.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/default_schedule.h"
 #include "manager/schedule/encryption.h"
 #include "manager/schedule/scheduler.h"
 #include "manager/schedule/template.h"
+#include "manager/schedule/time_of_day.h"
+#include "manager/watch/coverage.h"
+
+/* A leader of version 0.4 ignores a time zone, and takes the list out of a template's schedule. */
+#define ZONES_AND_LISTS_LEVEL 3u
 
 /* ---- the scheduler's host ---- */
 
@@ -111,6 +117,17 @@ static bool host_is_secondary(void *user, const char *key)
     return v && managed_label(v)->mirror_role != MIRROR_PRIMARY;
 }
 
+static bool host_is_destroyed(void *user, const char *key)
+{
+    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
+    if (!v)
+        return false;
+
+    const struct label *label = managed_label(v);
+    return v->record.state == RECORD_DELETED || label->state == LABEL_DELETED ||
+           (managed_is_hidden(v) && !label_is_in_trash(label));
+}
+
 static void host_submit(void *user, struct api_request *rq)
 {
     router_submit(user, rq);
@@ -119,9 +136,9 @@ static void host_submit(void *user, struct api_request *rq)
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
     struct scheduler_host host = {
-        host_catalog,           host_volume_name,   host_submit,      m,
-        *book_cluster(m->book), host_paused_name,   host_has_problem, host_lacks_snapshot,
-        host_awaits_round,      host_is_flattening, host_is_secondary};
+        host_catalog,           host_volume_name,   host_submit,       m,
+        *book_cluster(m->book), host_paused_name,   host_has_problem,  host_lacks_snapshot,
+        host_awaits_round,      host_is_flattening, host_is_secondary, host_is_destroyed};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 
@@ -257,6 +274,31 @@ static bool take_encryption_choice(struct api_request *rq, json_t *settings)
     return choice == ENCRYPTION_CHOSEN;
 }
 
+static bool check_level(struct api_request *rq, const char *feature)
+{
+    if (book_settings(rq->manager->book).level >= ZONES_AND_LISTS_LEVEL)
+        return true;
+    api_fail(rq, 409, "refused", "%s needs format level %u; " DO_UPGRADE " first", feature,
+             ZONES_AND_LISTS_LEVEL);
+    return false;
+}
+
+/* Returns false after it has ended the request. */
+static bool check_zone(struct api_request *rq)
+{
+    const char *at = json_text(rq->body, "at"), *zone = time_of_day_zone(at);
+    if (!*zone || !time_of_day_is_valid(at))
+        return true;
+    if (time_of_day_knows_zone(zone))
+        return check_level(rq, "a time zone");
+
+    api_fail(rq, 400, "invalid",
+             "the host %s knows no time zone %s; use a name such as Europe/Berlin, and install the "
+             "package tzdata on the host of each manager",
+             rq->manager->self.host, zone);
+    return false;
+}
+
 /* Returns the changes of the record, or NULL after it has ended the request. */
 static json_t *follow_template(struct api_request *rq, const struct managed_volume *v,
                                const struct schedule *old)
@@ -264,16 +306,22 @@ static json_t *follow_template(struct api_request *rq, const struct managed_volu
     struct manager *m = rq->manager;
     struct why why;
     json_t *changes = NULL;
-    if (json_object_size(rq->body) > 0 || json_object_get(rq->query, "name"))
+    json_auto_t *request = add_paused_volumes(rq, old);
+    json_t *ids = json_object_get(request, "volume_ids");
+    if (!request ||
+        (json_array_size(ids) > 1 && !check_level(rq, "a template for several volumes")))
+        return NULL;
+
+    if (json_object_size(request) > (ids ? 1u : 0u) || json_object_get(rq->query, "name"))
         why_set(&why, "a template gives the schedule its name and all its settings");
-    else if (old && *old->list)
+    else if (old && *old->list && !ids)
         why_set(&why,
-                "it shares the schedule %s with other volumes; first run `qbd schedule set` "
-                "without it",
+                "it shares the schedule %s with other volumes; name them all, or first run `qbd "
+                "schedule set` without it",
                 old->name);
     else
-        changes = template_apply(rq->catalog, requested_name(rq), old, record_now_s(m->reactor),
-                                 manager_random(m), &why);
+        changes = template_apply_to_list(rq->catalog, requested_name(rq), ids, old,
+                                         record_now_s(m->reactor), manager_random(m), &why);
 
     if (!changes)
         api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", managed_name(v),
@@ -288,7 +336,7 @@ static json_t *take_settings(struct api_request *rq, const struct managed_volume
     struct manager *m = rq->manager;
     struct why why;
     json_auto_t *request = add_paused_volumes(rq, old);
-    if (!request || !take_encryption_choice(rq, request))
+    if (!request || !check_zone(rq) || !take_encryption_choice(rq, request))
         return NULL;
 
     json_t *changes =
@@ -309,7 +357,8 @@ void route_set_schedule(struct api_request *rq)
     if (!v || !check_expected(rq, v, &key))
         return;
 
-    bool exists = schedule_find(rq->catalog, key.text, &old);
+    /* The operator's schedule runs at once, also if it replaces a default one that still waits. */
+    bool exists = schedule_find(rq->catalog, key.text, &old) && !schedule_awaits_first_run(&old);
     bool has_template = json_object_get(rq->query, "template");
     unsigned n = find_scheduled(rq, exists && *old.list && !has_template, all);
     if (n == 0)
@@ -351,9 +400,13 @@ void route_set_schedule(struct api_request *rq)
              !request_check_stored(rq, schedule_move(rq->catalog, key, own)))
         return;
 
-    if (request_check_stored(
+    if (!request_check_stored(
             rq, catalog_update(rq->catalog, SCHEDULE_KIND, own.text, json_incref(changes))))
-        api_reply_when_durable(rq, 200, describe(rq, v, &own));
+        return;
+
+    for (unsigned i = 0; i < n; i++)
+        default_schedule_update(all[i]);
+    api_reply_when_durable(rq, 200, describe(rq, v, &own));
 }
 
 void route_delete_schedule(struct api_request *rq)
@@ -370,6 +423,15 @@ void route_delete_schedule(struct api_request *rq)
                  "the schedule %s of volume %s also covers other volumes; run `qbd schedule set` "
                  "without this volume on a host with disks",
                  requested_name(rq), managed_name(v));
+        return;
+    }
+
+    /* The leader would give the schedule back at once, unless the CSI driver deletes the claim. */
+    if (json_flag(schedule, "by_default") && rq->role != API_CSI) {
+        api_fail(rq, 409, "refused",
+                 "the volume %s has the schedule %s from the setting default-schedule; to end "
+                 "it, " DO_OPT_OUT,
+                 managed_name(v), requested_name(rq), managed_name(v));
         return;
     }
 
@@ -419,8 +481,13 @@ static json_t *request_template(struct api_request *rq)
 void route_get_template(struct api_request *rq)
 {
     json_t *template = request_template(rq);
-    if (template)
-        api_reply(rq, 200, template);
+    if (!template)
+        return;
+
+    if (strcmp(rq->argument, settings_default_schedule(rq->manager)) == 0)
+        json_object_set_new(template, "first_backups",
+                            coverage_describe_first_backups(rq->manager));
+    api_reply(rq, 200, template);
 }
 
 void route_set_template(struct api_request *rq)
@@ -432,7 +499,7 @@ void route_set_template(struct api_request *rq)
         return;
 
     json_auto_t *request = rq->body ? json_copy(rq->body) : json_object();
-    if (!take_encryption_choice(rq, request))
+    if (!check_zone(rq) || !take_encryption_choice(rq, request))
         return;
 
     json_auto_t *changes =
@@ -448,6 +515,15 @@ void route_delete_template(struct api_request *rq)
     json_auto_t *template = request_template(rq);
     if (!template || !expect_verify(rq, json_incref(template)))
         return;
+
+    if (strcmp(rq->argument, settings_default_schedule(rq->manager)) == 0) {
+        api_fail(rq, 409, "refused",
+                 "the template %s is the cluster's default schedule; first " DO_SET_DEFAULT_SCHEDULE
+                 " with another template, or with none",
+                 rq->argument);
+        return;
+    }
+
     catalog_delete(rq->catalog, TEMPLATE_KIND, rq->argument);
     api_reply_when_durable(rq, 200, json_deep_copy(template));
 }

@@ -13,7 +13,6 @@
 
 #define VERIFY_PARTS 1000000u
 #define CATCH_UP_MAX_S 86400u /* After an outage, a long verification would delay the backups. */
-#define GIVE_UP_NS (600 * NS_PER_S)
 
 static bool is_pruning(const struct backup_run *run)
 {
@@ -270,7 +269,7 @@ static void watch_progress(struct scheduler *s, struct backup_run *run,
     why_set(&why,
             "on %s, the work in the target %s makes no progress; check that target and the volume",
             s->jobs.manager_name, schedule->target);
-    if (io_now(s->jobs.reactor) - run->job->advanced_ns >= GIVE_UP_NS)
+    if (io_now(s->jobs.reactor) - run->job->advanced_ns >= BACKUP_GIVE_UP_NS)
         backup_job_cancel(&s->jobs, run->job, why.text);
 
     if (!*schedule->backup_error) {

@@ -15,11 +15,12 @@
 #include "base/util/uuid.h"
 #include "manager/catalog/record.h"
 #include "manager/jobs/backup_job.h"
+#include "manager/schedule/time_of_day.h"
 
 #define RETRY_MAX_S 900u
 #define LATE_S 300u /* A schedule is overdue when its snapshot is this late. */
 #define SKEW_S 5u   /* The clocks of two managers may differ by this much without any effect. */
-#define DAY_S 86400u
+#define SUMMER_TIME_MAX_S 7200u /* A change of the clocks moves a run by at most this much. */
 #define UNSWEPT_MAX 2u
 
 struct schedule_key schedule_key(const char *volume_id, const char *name)
@@ -48,6 +49,8 @@ const struct field schedule_fields[] = {
     {FIELD("list", schedule, list)},
     {FIELD("template_tag", schedule, template_tag)},
     {FIELD("template_version", schedule, template_version)},
+    {FIELD("by_default", schedule, by_default)},
+    {FIELD("first_s", schedule, first_s)},
     {FIELD("tag", schedule, tag)},
     {FIELD("due_s", schedule, due_s)},
     {FIELD("pending", schedule, pending)},
@@ -170,10 +173,30 @@ json_t *schedule_volume_ids(const struct schedule *s)
 }
 
 /* A search for one volume calls this function for all records, so it decodes only two members. */
+static struct schedule decode_volumes(const json_t *record)
+{
+    return (struct schedule){.volume = schedule_key_volume(json_text(record, "key")),
+                             .list = json_text(record, "list")};
+}
+
+json_t *schedule_index(const struct catalog *c)
+{
+    json_t *index = json_object(), *record;
+    for (struct catalog_cursor at = {0}; (record = catalog_next(c, SCHEDULE_KIND, &at));) {
+        struct schedule s = decode_volumes(record);
+        for (unsigned i = 0; i < schedule_count_volumes(&s); i++) {
+            struct group_key id = schedule_volume(&s, i);
+            if (!json_object_get(index, id.text))
+                json_object_set_new(index, id.text, json_array());
+            json_array_append(json_object_get(index, id.text), record);
+        }
+    }
+    return index;
+}
+
 bool schedule_record_covers(const json_t *record, const char *volume_id)
 {
-    struct schedule s = {.volume = schedule_key_volume(json_text(record, "key")),
-                         .list = json_text(record, "list")};
+    struct schedule s = decode_volumes(record);
     for (unsigned i = 0; i < schedule_count_volumes(&s); i++)
         if (strcmp(schedule_volume(&s, i).text, volume_id) == 0)
             return true;
@@ -207,22 +230,15 @@ int schedule_move(struct catalog *c, struct schedule_key from, struct schedule_k
 
 /* ---- the time of day ---- */
 
-/* Returns the seconds since midnight, or -1 unless the text is "HH:MM". */
-static int time_of_day_s(const char *at)
+static uint64_t period_s(const struct schedule *s)
 {
-    struct tm tm = {0};
-    const char *end = strlen(at) <= strlen("HH:MM") ? strptime(at, "%H:%M", &tm) : NULL;
-    return end && !*end ? tm.tm_hour * 3600 + tm.tm_min * 60 : -1;
+    return min_u64(s->every_s, DAY_S);
 }
 
 /* Returns the last time up to latest_s that agrees with the schedule's time of day. */
 static uint64_t align(const struct schedule *s, uint64_t latest_s)
 {
-    int at_s = time_of_day_s(s->at);
-    if (at_s < 0)
-        return latest_s;
-    return latest_s -
-           min_u64(latest_s, (latest_s + DAY_S - (unsigned)at_s) % min_u64(s->every_s, DAY_S));
+    return time_of_day_align(s->at, period_s(s), latest_s);
 }
 
 /* ---- an operator's request ---- */
@@ -251,7 +267,7 @@ static int check_backup(const struct schedule *s, json_t *request, struct why *w
     return err;
 }
 
-static int parse_request(json_t *request, struct schedule *s, struct why *why)
+int schedule_parse_request(json_t *request, struct schedule *s, struct why *why)
 {
     json_int_t keep, keep_backups = (json_int_t)json_count(request, "keep"), rate_bytes = 0;
     json_error_t error;
@@ -282,8 +298,9 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
         return why_set(why, "the rate must not be negative");
 
     s->every_s = every_ns / NS_PER_S;
-    if (json_object_get(request, "at") && time_of_day_s(s->at) < 0)
-        return why_set(why, "the time of day must be from 00:00 to 23:59, in UTC");
+    if (json_object_get(request, "at") && !time_of_day_is_valid(s->at))
+        return why_set(why, "the time of day must be from 00:00 to 23:59; it is in UTC unless a "
+                            "time zone follows, as in 02:00 Europe/Berlin");
     if (*s->at && s->every_s % DAY_S && DAY_S % s->every_s)
         return why_set(
             why,
@@ -298,7 +315,7 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
 /* Returns due_s after a change of the interval or of the time of day. */
 static uint64_t changed_due_s(const struct schedule *s, uint64_t last_s, uint64_t now_s)
 {
-    uint64_t next_s = *s->at ? align(s, now_s + min_u64(s->every_s, DAY_S)) : now_s;
+    uint64_t next_s = *s->at ? align(s, now_s + period_s(s)) : now_s;
     return max_u64(next_s, last_s ? align(s, min_u64(last_s, now_s) + s->every_s) : 0);
 }
 
@@ -327,13 +344,14 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
                            uint64_t random, struct why *why)
 {
     struct schedule before = old ? *old : schedule_decode(NULL), s = before;
-    if (parse_request(request, &s, why) < 0)
+    if (schedule_parse_request(request, &s, why) < 0)
         return NULL;
 
     /* The operator may have removed the cause of a failure, so the next attempt does not wait. */
     s.retry_s = s.backup_retry_s = 0;
     s.pruned = s.template_tag = "";
     s.template_version = 0;
+    s.by_default = false;
 
     char tag[SCHEDULE_TAG_DIGITS + 1];
     snprintf(tag, sizeof tag, "%0*x", SCHEDULE_TAG_DIGITS, (unsigned)random & 0xffffff);
@@ -391,7 +409,8 @@ static struct room find_room(const struct catalog *c, const char *key, const cha
         if (!schedule_record_covers(record, volume_id) || strcmp(other, key) == 0)
             continue;
         struct schedule s = schedule_decode(record);
-        room.is_name_taken |= strcmp(s.name, key + strcspn(key, "/") + 1) == 0;
+        bool has_name = strcmp(s.name, key + strcspn(key, "/") + 1) == 0;
+        room.is_name_taken |= has_name && !schedule_is_default(&s); /* That one gives way. */
         room.n_others++;
         room.n_snapshots -= min_u64(room.n_snapshots, s.keep + SCHEDULE_EXTRA_SNAPSHOTS);
     }
@@ -462,13 +481,15 @@ json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t
 {
     uint64_t last_s =
         max_u64(max_u64(s->pending_s, s->snapshot_s), max_u64(s->backup_s, s->target_s));
-    bool is_far = s->due_s > now_s + 2 * s->every_s;
+    bool is_far =
+        s->due_s > now_s + 2 * s->every_s + (*time_of_day_zone(s->at) ? SUMMER_TIME_MAX_S : 0);
     if (!back_s && !is_far && last_s <= now_s + SKEW_S)
         return NULL;
 
     struct schedule moved = *s;
     if (is_far)
         moved.due_s = align(s, now_s + s->every_s);
+    moved.first_s = min_u64(s->first_s, moved.due_s);
     moved.pending_s = follow_clock(s->pending_s, now_s, back_s, 0);
     moved.snapshot_s = follow_clock(s->snapshot_s, now_s, back_s, 0);
     moved.backup_s = follow_clock(s->backup_s, now_s, back_s, 0);
@@ -476,12 +497,24 @@ json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t
     return fields_diff(schedule_fields, s, &moved);
 }
 
+uint64_t schedule_first_due_s(const struct schedule *s, uint64_t now_s)
+{
+    uint64_t earliest_s = now_s + s->every_s;
+    return max_u64(earliest_s, *s->at ? align(s, earliest_s + period_s(s) - 1) : 0);
+}
+
 uint64_t schedule_next_due_s(const struct schedule *s, uint64_t now_s)
 {
     assert(s->due_s <= now_s);
     /* The schedule keeps its time of day, but a late run is not followed by another at once. */
     uint64_t earliest_s = now_s + s->every_s / 2;
-    return earliest_s + s->every_s - (earliest_s - s->due_s) % s->every_s;
+    uint64_t next_s = earliest_s + s->every_s - (earliest_s - s->due_s) % s->every_s;
+    if (!*time_of_day_zone(s->at))
+        return next_s;
+
+    /* Summer time may begin or end before that run. */
+    uint64_t nearest_s = align(s, next_s + period_s(s) / 2);
+    return nearest_s > now_s ? nearest_s : next_s;
 }
 
 uint64_t schedule_retry_s(const struct schedule *s, uint64_t now_s)
@@ -548,7 +581,8 @@ static json_t *lateness(const struct schedule *s, uint64_t now_s)
         return json_string("the age of its newest backup is unknown, because the clock has gone "
                            "back; the next backup ends this warning");
 
-    if (!*s->target || now_s <= since_s + 2 * s->every_s)
+    uint64_t begin_s = s->target_s ? max_u64(since_s, s->first_s) : since_s;
+    if (!*s->target || now_s <= begin_s + 2 * s->every_s)
         return NULL;
 
     /* A run that is repeated without an error waits for a round. */
@@ -581,26 +615,31 @@ static json_t *failure(const struct schedule *s)
     return NULL;
 }
 
-bool schedule_is_ok(const struct schedule *s, uint64_t now_s)
+enum schedule_state schedule_judge(const struct schedule *s, uint64_t now_s, json_t **ret_cause)
 {
-    json_t *error = failure(s), *cause = error ? error : lateness(s, now_s);
-    bool ok = !cause;
-    json_decref(cause);
-    return ok;
+    json_auto_t *error = failure(s), *delay = error ? NULL : lateness(s, now_s);
+    if (ret_cause)
+        *ret_cause = json_incref(error ? error : delay);
+
+    if (error || delay)
+        return error ? SCHEDULE_FAILED : SCHEDULE_OVERDUE;
+    return *(*s->target ? s->backup : s->snapshot) ? SCHEDULE_OK : SCHEDULE_WAITING;
 }
 
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s)
 {
-    json_t *error = failure(s), *cause = error ? error : lateness(s, now_s);
-    json_t *o = json_pack("{so ss so sI so so so ss so? so}", "volume", json_lossy_string(volume),
-                          "volume_id", s->volume.text, "every", interval_to_json(s->every_s),
-                          "keep", (json_int_t)s->keep, "target", json_text_or_null(s->target),
-                          "key_file", json_text_or_null(s->key_file), "rate_bytes",
-                          number_or_null(s->rate_bytes), "state",
-                          error   ? "failed"
-                          : cause ? "overdue"
-                                  : "ok",
-                          "error", cause, "next_at", record_show_time(s->due_s));
+    static const char *const states[] = {[SCHEDULE_OK] = "ok",
+                                         [SCHEDULE_WAITING] = "waiting",
+                                         [SCHEDULE_OVERDUE] = "overdue",
+                                         [SCHEDULE_FAILED] = "failed"};
+    json_t *cause;
+    enum schedule_state state = schedule_judge(s, now_s, &cause);
+    json_t *o =
+        json_pack("{so ss so sI so so so ss so? so}", "volume", json_lossy_string(volume),
+                  "volume_id", s->volume.text, "every", interval_to_json(s->every_s), "keep",
+                  (json_int_t)s->keep, "target", json_text_or_null(s->target), "key_file",
+                  json_text_or_null(s->key_file), "rate_bytes", number_or_null(s->rate_bytes),
+                  "state", states[state], "error", cause, "next_at", record_show_time(s->due_s));
 
     json_object_update_new(o, json_pack("{so so so so}", "last_snapshot",
                                         json_text_or_null(s->snapshot), "last_snapshot_at",
@@ -613,6 +652,8 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
 
     if (*s->template_tag)
         json_put_text(o, "template", s->name);
+    if (schedule_is_default(s))
+        json_put_flag(o, "by_default", true);
     if (s->snapshot_s)
         json_put_count(o, "snapshot_age_seconds", now_s - min_u64(now_s, s->snapshot_s));
     if (s->backup_s)

@@ -37,7 +37,7 @@ struct schedule {
 
     /* The operator's choices. */
     uint64_t every_s, keep, keep_backups, rate_bytes;
-    const char *at; /* The time of day, as "HH:MM" in UTC. */
+    const char *at; /* See time_of_day.h. */
     const char *target, *key_file;
     /* For several volumes: all their ids, each followed by a comma. `volume` is one of them. No
      * volume has two schedules with one name. */
@@ -47,6 +47,9 @@ struct schedule {
     /* The template that it follows (template.h), and the version whose settings it has. */
     const char *template_tag;
     uint64_t template_version;
+    /* The setting default-schedule has made it, and has put off its first run until first_s. */
+    bool by_default;
+    uint64_t first_s;
 
     /* Random hexadecimal digits, which end the name of each snapshot of this schedule. */
     const char *tag;
@@ -98,6 +101,18 @@ struct schedule schedule_get(const struct catalog *c, const char *key);
 /* Returns false if the record is NULL or not valid. The result lasts until the record changes. */
 bool schedule_read(const json_t *record, struct schedule *ret);
 bool schedule_find(const struct catalog *c, const char *key, struct schedule *ret);
+/* A leader of version 0.4 ends only the tie to the template when an operator sets the schedule. */
+static inline bool schedule_is_default(const struct schedule *s)
+{
+    return s->by_default && *s->template_tag;
+}
+static inline bool schedule_awaits_first_run(const struct schedule *s)
+{
+    return s->first_s && !*s->pending && !s->snapshot_s && !*s->snapshot;
+}
+/* Returns an object that maps the id of each volume to an array of the records that cover it. The
+ * caller owns it. */
+json_t *schedule_index(const struct catalog *c);
 /* The next three functions leave out the paused volumes. */
 unsigned schedule_count_volumes(const struct schedule *s);
 struct group_key schedule_volume(const struct schedule *s, unsigned i);
@@ -117,6 +132,9 @@ void schedule_update(struct catalog *c, const char *key, json_t *changes);
 /* Likewise, for a struct that the caller has just read and changed (see catalog.h). */
 void schedule_save(struct catalog *c, const char *key, const struct schedule *changed);
 
+/* Sets the operator's choices from an untrusted SCHEDULE_REQUEST (openapi.json), which owns their
+ * texts. Returns 0 or -1. */
+MUST_USE int schedule_parse_request(json_t *request, struct schedule *s, struct why *why);
 /* Returns the changes of the record for an untrusted SCHEDULE_REQUEST (openapi.json), or NULL if
  * that is not valid. `old` is NULL for a new schedule, which takes its tag from `random`. The
  * caller has checked `volume_ids`. schedule_decode() can read the changes, which always have
@@ -137,8 +155,16 @@ MUST_USE int schedule_check_room(const struct catalog *c, const char *key, const
 json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t back_s);
 /* Returns the members of a BACKUP_REQUEST that all backup jobs of the schedule have. */
 json_t *schedule_backup_request(const struct schedule *s, const char *action);
-/* Returns true if the schedule has neither failed nor is overdue. */
-bool schedule_is_ok(const struct schedule *s, uint64_t now_s);
+
+enum schedule_state {
+    SCHEDULE_OK,
+    SCHEDULE_WAITING, /* It has not made its first snapshot or backup yet, and is not late. */
+    SCHEDULE_OVERDUE,
+    SCHEDULE_FAILED,
+};
+/* Unless ret_cause is NULL, it gets the reason for the last two states, or NULL. The caller owns
+ * that string. */
+enum schedule_state schedule_judge(const struct schedule *s, uint64_t now_s, json_t **ret_cause);
 /* Returns a SCHEDULE (openapi.json). */
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s);
 
@@ -149,6 +175,8 @@ bool schedule_owns(const struct schedule *s, const char *name);
 json_t *schedule_backup_pattern(const struct schedule *s, unsigned volume,
                                 const struct uuid *cluster);
 
+/* Returns the time of the first run that is at least one interval away. */
+uint64_t schedule_first_due_s(const struct schedule *s, uint64_t now_s);
 /* Returns due_s for the run after one that begins now. It skips the runs that were missed. */
 uint64_t schedule_next_due_s(const struct schedule *s, uint64_t now_s);
 /* Returns the time for another attempt after a failure. */

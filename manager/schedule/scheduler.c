@@ -43,6 +43,25 @@ static const char *paused_name(const struct scheduler *s, const char *volume_id)
     return s->host.paused_name ? s->host.paused_name(s->host.user, volume_id) : NULL;
 }
 
+bool scheduler_knows_volume(const struct scheduler *s, const char *volume_id)
+{
+    return s->host.volume_name(s->host.user, volume_id) || paused_name(s, volume_id);
+}
+
+/* The default schedule leaves out a secondary. Its record stays, so that its snapshots and backups
+ * expire again after a promotion. */
+static bool is_left_out(const struct scheduler *s, const struct schedule *schedule)
+{
+    return schedule_is_default(schedule) && s->host.is_secondary &&
+           s->host.is_secondary(s->host.user, schedule->volume.text);
+}
+
+const char *scheduler_running_name(const struct scheduler *s, const struct schedule *schedule)
+{
+    return is_left_out(s, schedule) ? NULL
+                                    : s->host.volume_name(s->host.user, schedule->volume.text);
+}
+
 static void pause_deleted_volumes(const struct scheduler *s, struct schedule *schedule)
 {
     uint32_t paused = 0;
@@ -58,7 +77,7 @@ static void pause_deleted_volumes(const struct scheduler *s, struct schedule *sc
 /* Returns false unless the record is valid, and the volume in its key takes part in the runs. */
 static bool read_for_run(const struct scheduler *s, const json_t *record, struct schedule *ret)
 {
-    if (!schedule_read(record, ret) || !s->host.volume_name(s->host.user, ret->volume.text))
+    if (!schedule_read(record, ret) || !scheduler_running_name(s, ret))
         return false;
     pause_deleted_volumes(s, ret);
     return true;
@@ -134,6 +153,7 @@ bool scheduler_wants_snapshot(const struct scheduler *s, const struct catalog *c
     json_t *record;
     json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record)
         if (schedule_record_covers(record, volume_id) && schedule_read(record, &schedule) &&
+            !is_left_out(s, &schedule) &&
             (wants_snapshot(&schedule, record_now_s(s->jobs.reactor)) ||
              count_snapshot_runs(s, key)))
             return true;
@@ -268,10 +288,13 @@ static void scan_schedules(struct scheduler *s, uint64_t back_s, struct shortlis
             continue;
 
         if (!s->host.volume_name(s->host.user, id.text)) {
+            bool is_destroyed = s->host.is_destroyed && s->host.is_destroyed(s->host.user, id.text);
+            if (is_valid && schedule_is_default(&c) && is_destroyed)
+                expiry_begin(s, &c);
             catalog_delete(s->catalog, SCHEDULE_KIND, key);
             continue;
         }
-        if (!is_valid)
+        if (!is_valid || is_left_out(s, &c))
             continue;
 
         pause_deleted_volumes(s, &c);
@@ -340,6 +363,7 @@ static void on_timer(struct timer *timer)
 
     for (bool again = s->tick_is_due || s->backup_is_done; again;)
         again = start_runs(s, 0);
+    expiry_continue(s);
 }
 
 void scheduler_wake(struct scheduler *s)
@@ -352,7 +376,8 @@ void scheduler_tick(struct scheduler *s)
     const struct catalog *catalog = s->host.catalog(s->host.user);
     s->tick_is_due = true;
     if (catalog && (catalog_all(catalog, SCHEDULE_KIND) || catalog_all(catalog, JOB_KIND) ||
-                    catalog_all(catalog, RESTORE_KIND)))
+                    catalog_all(catalog, RESTORE_KIND) ||
+                    json_object_size(catalog_all(catalog, EXPIRY_KIND)) > 0))
         scheduler_wake(s);
 }
 
@@ -383,6 +408,7 @@ void scheduler_abort(struct scheduler *s)
         snapshot_run_end(&s->snapshot_run[i]);
     for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
         backup_run_end(s, &s->backup_run[i]);
+    expiry_end_run(s);
     timer_cancel(s->jobs.reactor, &s->timer);
     s->catalog = NULL;
     s->wall_clock_ns = 0;
@@ -426,30 +452,22 @@ json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule 
     return o;
 }
 
-/* If `n_ok` is not NULL, the schedules in the state ok are only counted. An empty `volume_id`
- * selects all schedules. A paused volume shows none, although a schedule of several volumes still
- * lists it. */
-static json_t *describe(const struct scheduler *s, const struct catalog *c, const char *volume_id,
-                        uint32_t *n_ok)
+/* A paused volume shows no schedule, although a schedule of several volumes still lists it. */
+json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,
+                           const char *volume_id)
 {
-    uint64_t now_s = record_now_s(s->jobs.reactor);
     json_t *records = catalog_all(c, SCHEDULE_KIND), *all = json_array(), *record;
     json_t **sorted = must_calloc(json_object_size(records) + 1, sizeof(json_t *));
     size_t n = 0;
     const char *key;
 
     json_object_foreach(records, key, record) {
-        struct group_key id = schedule_key_volume(key);
         if (*volume_id && (!schedule_record_covers(record, volume_id) || paused_name(s, volume_id)))
-            continue;
-        const char *volume = s->host.volume_name(s->host.user, id.text);
-        if (!volume)
             continue;
 
         struct schedule schedule = schedule_read_for_display(record);
-        if (n_ok && schedule_is_ok(&schedule, now_s))
-            (*n_ok)++;
-        else
+        const char *volume = scheduler_running_name(s, &schedule);
+        if (volume)
             sorted[n++] = scheduler_describe_one(s, &schedule, volume);
     }
 
@@ -458,17 +476,4 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
         json_array_append_new(all, sorted[i]);
     free(sorted);
     return all;
-}
-
-json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,
-                           const char *volume_id)
-{
-    return describe(s, c, volume_id, NULL);
-}
-
-json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalog *c,
-                                  uint32_t *ret_n_ok)
-{
-    *ret_n_ok = 0;
-    return describe(s, c, "", ret_n_ok);
 }

@@ -10,6 +10,7 @@
 #include "manager/api/request.h"
 #include "manager/catalog/record.h"
 #include "manager/jobs/backup_job.h"
+#include "manager/schedule/expiry.h"
 #include "manager/schedule/schedule.h"
 
 /* This many runs are under way at most, and this many begin in one tick. */
@@ -19,6 +20,8 @@
 #define BACKUP_RUNS_SHARED 3u
 #define BACKUP_RUNS_ACTIVE_MAX 8u
 #define BACKUP_RUNS_MAX 64u
+#define BACKUP_GIVE_UP_NS (600 * NS_PER_S) /* A job without progress is canceled after this time. \
+                                            */
 
 /* What the scheduler needs from its manager. */
 struct scheduler_host {
@@ -45,6 +48,9 @@ struct scheduler_host {
     bool (*is_flattening)(void *user, const char *key);
     /* Optional. Returns true if only the rounds of a mirror change the volume. */
     bool (*is_secondary)(void *user, const char *key);
+    /* Optional. Returns true if the volume is known to be deleted for good. It returns false for a
+     * volume of which nothing is known. */
+    bool (*is_destroyed)(void *user, const char *key);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */
@@ -93,6 +99,7 @@ struct scheduler {
     bool tick_is_due, backup_is_done; /* Each is a reason to start further runs. */
     struct snapshot_run snapshot_run[SNAPSHOT_RUNS_MAX];
     struct backup_run backup_run[BACKUP_RUNS_MAX];
+    struct expiry_run expiry_run;
 };
 
 /* `launcher` may be NULL. It and the name must outlive the scheduler. */
@@ -114,13 +121,14 @@ json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,
 /* Returns the SCHEDULE of one record, whose volume has this name. */
 json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule *schedule,
                                const char *volume);
-/* Like scheduler_describe(), but only counts the schedules in the state ok, which is faster. */
-json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalog *c,
-                                  uint32_t *ret_n_ok);
+/* Returns the name of the volume in the schedule's key, or NULL if the schedule does not run. */
+const char *scheduler_running_name(const struct scheduler *s, const struct schedule *schedule);
 
 /* ---- for the runs ---- */
 
 void scheduler_wake(struct scheduler *s);
+/* Returns true if the volume is in use, or may return. */
+bool scheduler_knows_volume(const struct scheduler *s, const char *volume_id);
 bool scheduler_awaits_round(const struct scheduler *s, const struct schedule *schedule);
 struct schedule_ref schedule_ref(const struct schedule *s);
 /* Returns false if the schedule was deleted, or if its volumes have changed. */

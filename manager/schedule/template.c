@@ -25,19 +25,44 @@ static int check_room(const struct catalog *c, const struct template_record *tem
             continue;
         for (unsigned i = 0; i < schedule_count_volumes(&s); i++) {
             struct group_key id = schedule_volume(&s, i);
-            struct schedule_key own = schedule_key(id.text, template->name);
             uint64_t n = json_count(taken, id.text) + s.keep + SCHEDULE_EXTRA_SNAPSHOTS;
             json_put_count(taken, id.text, n);
             if (n + keep <= SCHEDULE_KEEP_MAX)
                 continue;
 
-            struct schedule namesake = schedule_get(c, own.text);
+            struct schedule namesake =
+                schedule_get(c, schedule_find_key(c, id.text, template->name).text);
             if (follows(&namesake, template))
                 return why_set(why,
                                "the other schedules of the volume with the id %s leave no room "
                                "for %u snapshots; keep fewer",
                                id.text, (unsigned)keep);
         }
+    }
+    return 0;
+}
+
+/* The caller owns the result. */
+static json_t *request_for(json_t *request, json_t *ids)
+{
+    json_t *copy = json_copy(request);
+    if (ids)
+        json_object_set(copy, "volume_ids", ids);
+    return copy;
+}
+
+/* A schedule of several volumes has stricter rules. One such schedule stands for all. */
+static int check_lists(const struct catalog *c, const struct template_record *template,
+                       json_t *request, struct why *why)
+{
+    const json_t *record;
+    for (struct catalog_cursor at = {0}; (record = catalog_next(c, SCHEDULE_KIND, &at));) {
+        struct schedule s = schedule_decode(record);
+        if (!*s.list || !follows(&s, template))
+            continue;
+
+        json_auto_t *ids = schedule_volume_ids(&s), *with_list = request_for(request, ids);
+        return schedule_parse_request(with_list, &s, why);
     }
     return 0;
 }
@@ -52,7 +77,8 @@ json_t *template_configure(const struct catalog *c, const char *name, json_t *re
     }
 
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, why);
-    if (!settings || check_room(c, &record, schedule_decode(settings).keep, why) < 0)
+    if (!settings || check_room(c, &record, schedule_decode(settings).keep, why) < 0 ||
+        check_lists(c, &record, request, why) < 0)
         return NULL;
 
     char tag[17];
@@ -64,10 +90,20 @@ json_t *template_configure(const struct catalog *c, const char *name, json_t *re
     return template_record_changes(c, name, &record);
 }
 
-static json_t *apply(const struct template_record *template, const struct schedule *old,
-                     uint64_t now_s, uint64_t random, struct why *why)
+bool template_read(const struct catalog *c, const char *name, struct schedule *ret)
 {
-    json_t *changes = schedule_configure(old, template->request, now_s, random, why);
+    struct template_record template = template_record_get(c, name);
+    struct why why;
+    *ret = schedule_decode(NULL);
+    ret->name = template.name;
+    return template.exists && schedule_parse_request(template.request, ret, &why) == 0;
+}
+
+static json_t *apply(const struct template_record *template, json_t *ids,
+                     const struct schedule *old, uint64_t now_s, uint64_t random, struct why *why)
+{
+    json_auto_t *request = request_for(template->request, ids);
+    json_t *changes = schedule_configure(old, request, now_s, random, why);
     if (!changes)
         return NULL;
 
@@ -81,14 +117,37 @@ static json_t *apply(const struct template_record *template, const struct schedu
 json_t *template_apply(const struct catalog *c, const char *name, const struct schedule *old,
                        uint64_t now_s, uint64_t random, struct why *why)
 {
+    return template_apply_to_list(c, name, NULL, old, now_s, random, why);
+}
+
+json_t *template_apply_to_list(const struct catalog *c, const char *name, json_t *ids,
+                               const struct schedule *old, uint64_t now_s, uint64_t random,
+                               struct why *why)
+{
     struct template_record template = template_record_get(c, name);
     if (template.exists)
-        return apply(&template, old, now_s, random, why);
+        return apply(&template, ids, old, now_s, random, why);
     why_set(why,
             "there is no schedule template with the name %s; " SEE_TEMPLATES
             ", or " DO_CREATE_TEMPLATE,
             name, name);
     return NULL;
+}
+
+/* A clone with a snapshot cannot be flattened, so the first run leaves one interval for that. */
+void template_make_default(json_t *changes, const struct schedule *settings,
+                           const struct schedule *old, uint64_t now_s)
+{
+    struct schedule amended = schedule_decode(changes);
+    bool keeps_time = old && old->every_s == settings->every_s && !strcmp(old->at, settings->at);
+
+    amended.by_default = true;
+    if (!old || (schedule_awaits_first_run(old) && !keeps_time)) {
+        amended.first_s = amended.due_s = schedule_first_due_s(settings, now_s);
+        amended.pending = "";
+        amended.pending_s = 0;
+    }
+    schedule_amend(changes, &amended);
 }
 
 static struct template_record template_of(const struct catalog *c, const struct schedule *s)
@@ -106,7 +165,15 @@ json_t *template_follow(const struct catalog *c, const struct schedule *s, uint6
 {
     struct template_record template = template_of(c, s);
     struct why why;
-    json_t *changes = template.exists ? apply(&template, s, now_s, 0, &why) : NULL;
+
+    /* The paused volumes stay in the list. */
+    struct schedule whole = *s, settings;
+    whole.paused = 0;
+    json_auto_t *ids = schedule_volume_ids(&whole);
+
+    json_t *changes = template.exists ? apply(&template, ids, s, now_s, 0, &why) : NULL;
+    if (changes && s->by_default && template_read(c, s->name, &settings))
+        template_make_default(changes, &settings, s, now_s);
     if (changes)
         return changes;
 
@@ -129,17 +196,17 @@ json_t *template_describe(const struct catalog *c, const char *name)
     json_t *request = template.request, *record;
     json_int_t n_volumes = 0;
     const char *key;
-    struct why why;
+    struct schedule s;
     if (!template.exists)
         return NULL;
 
     json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record) {
         struct schedule other = schedule_decode(record);
-        n_volumes += follows(&other, &template);
+        n_volumes += follows(&other, &template) ? schedule_count_volumes(&other) : 0;
     }
 
-    json_auto_t *settings = schedule_configure(NULL, request, 0, 0, &why);
-    struct schedule s = schedule_decode(settings);
+    if (!template_read(c, name, &s))
+        s = schedule_decode(NULL);
 
     json_t *o = json_pack("{ss ss sI sI}", "name", name, "every", json_text(request, "every"),
                           "keep", (json_int_t)json_count(request, "keep"), "volumes", n_volumes);

@@ -14,10 +14,20 @@
  * volume lacks the room for its snapshots. A new template takes its tag from `random`. */
 json_t *template_configure(const struct catalog *c, const char *name, json_t *request,
                            uint64_t random, struct why *why);
+/* Returns false unless there is a valid template with this name. The result has only the operator's
+ * choices, and lasts until the template changes. */
+bool template_read(const struct catalog *c, const char *name, struct schedule *ret);
 /* Returns the changes with which a schedule follows the template, or NULL if there is no such
  * template. `old` is NULL for a new schedule. */
 json_t *template_apply(const struct catalog *c, const char *name, const struct schedule *old,
                        uint64_t now_s, uint64_t random, struct why *why);
+/* Likewise for a schedule of these volumes, which the caller has checked. `ids` may be NULL. */
+json_t *template_apply_to_list(const struct catalog *c, const char *name, json_t *ids,
+                               const struct schedule *old, uint64_t now_s, uint64_t random,
+                               struct why *why);
+/* Turns the changes from template_apply() into those of a default schedule. */
+void template_make_default(json_t *changes, const struct schedule *settings,
+                           const struct schedule *old, uint64_t now_s);
 /* Returns true if the schedule's template was changed or deleted since it was last applied. */
 bool template_has_changed(const struct catalog *c, const struct schedule *s);
 /* Returns the changes of the record for such a schedule. */

@@ -9,20 +9,34 @@
 #include "manager/control/evidence.h"
 #include "manager/control/control.h"
 #include "manager/mirror/mirrors.h"
-#include "manager/schedule/scheduler.h"
 #include "manager/jobs/rollback.h"
 #include "manager/watch/watch.h"
 
+static struct manager *manager_of(void *user)
+{
+    return ((struct overview *)user)->manager;
+}
+
+static struct coverage *coverage_of(void *user)
+{
+    return &((struct overview *)user)->coverage;
+}
+
+static struct health_backup backup_of(void *user, uint64_t volume)
+{
+    return coverage_judge(coverage_of(user), managed_peek(manager_of(user), volume));
+}
+
 static bool is_hidden(void *user, const struct inventory_group *reports)
 {
-    const struct manager *m = user;
+    const struct manager *m = manager_of(user);
     const struct managed_volume *v = managed_peek(m, reports->id);
     return v && !managed_is_wanted(v);
 }
 
 static struct health_facts facts_of(void *user, uint64_t volume)
 {
-    const struct manager *m = user;
+    const struct manager *m = manager_of(user);
     const struct managed_volume *v = managed_peek(m, volume);
     if (!v)
         return (struct health_facts){0};
@@ -41,7 +55,7 @@ static struct health_facts facts_of(void *user, uint64_t volume)
 
 static double trash_share(void *user, uint64_t volume)
 {
-    return trash_share_of_snapshots(managed_peek(user, volume));
+    return trash_share_of_snapshots(managed_peek(manager_of(user), volume));
 }
 
 static json_t *describe_trash_entry(const struct manager *m, const struct managed_volume *v,
@@ -64,7 +78,7 @@ static json_t *describe_last_backup(const struct managed_volume *v)
 
 static void describe(void *user, const struct inventory_group *g, json_t *volume)
 {
-    const struct manager *m = user;
+    const struct manager *m = manager_of(user);
     const struct managed_volume *v = managed_peek(m, g->id);
     const struct label *label = &g->membership.label;
 
@@ -74,6 +88,8 @@ static void describe(void *user, const struct inventory_group *g, json_t *volume
     if (v) {
         json_put_text(volume, "effective_class", classes_of_volume(v));
         json_put_flag(volume, "heal_on_any_class", v->record.heals_on_any_class);
+        json_put_flag(volume, "default_schedule", v->record.default_schedule);
+        json_object_set_new(volume, "schedules", coverage_name_schedules(coverage_of(user), v));
     }
 }
 
@@ -182,7 +198,11 @@ void overview_take(struct manager *m, struct overview *overview)
     overview->in.facts_of = facts_of;
     overview->in.trash_share = trash_share;
     overview->in.describe = describe;
-    overview->in.user = m;
+    overview->in.backup_of = backup_of;
+    overview->in.user = overview;
+    overview->manager = m;
+    overview->coverage = coverage_begin(m);
+    overview->in.expects_backups = overview->coverage.default_backs_up;
     overview->in.leading_since_ns = m->term.started_ns;
 
     take_outlooks(m, overview);
@@ -217,6 +237,7 @@ void overview_free(struct overview *v)
     free(v->unplaced);
     free(v->missing);
     free(v->kept);
+    coverage_free(&v->coverage);
 }
 
 json_t *overview_volume(const struct overview *overview, const struct managed_volume *v)
@@ -265,14 +286,19 @@ json_t *overview_warnings(const struct overview *overview, const struct managed_
     return texts;
 }
 
-json_t *overview_status(const struct manager *m, const struct overview *v)
+struct health_input overview_with_schedules(const struct overview *v)
 {
     struct health_input in = v->in;
-    in.schedules = scheduler_describe_faults(m->scheduler, m->term.catalog, &in.n_ok_schedules);
+    coverage_add_schedules(coverage_of(in.user), &in);
+    return in;
+}
+
+json_t *overview_status(const struct manager *m, const struct overview *v)
+{
+    struct health_input in = overview_with_schedules(v);
     in.mirrors = mirrors_describe(m->mirrors);
     json_t *status = health_status(&in);
     json_decref(in.mirrors);
-    json_decref(in.schedules);
     return status;
 }
 

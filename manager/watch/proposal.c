@@ -15,6 +15,7 @@
 #include "manager/catalog/token_record.h"
 #include "manager/control/mirror.h"
 #include "manager/mirror/mirrors.h"
+#include "manager/schedule/default_schedule.h"
 #include "manager/schedule/template.h"
 
 struct disk_outlook {
@@ -244,23 +245,83 @@ static json_t *settings_of(const struct outlook *o, const struct schedule *s)
     return settings;
 }
 
+/* Returns the settings of the default template, which the caller owns, or NULL. */
+static json_t *find_default(const struct outlook *o, const char **ret_name)
+{
+    const char *name = settings_default_schedule(o->manager);
+    if (changes_kind(o, SETTINGS_KIND))
+        name = json_text_or(o->changed, DEFAULT_SCHEDULE, name);
+
+    json_t *settings =
+        json_copy(template_record_decode(find_record(o, TEMPLATE_KIND, name)).request);
+    if (settings)
+        json_put_flag(settings, "by_default", true);
+    *ret_name = name;
+    return settings;
+}
+
+/* The leader derives these schedules, so their records may be late. `has_own` is a set of volumes,
+ * and `left_backups` maps a volume to that member of its default schedule. */
+static void describe_defaults(struct outlook *o, const char *template, const json_t *has_own,
+                              const json_t *left_backups)
+{
+    const char *name;
+    json_auto_t *settings = find_default(o, &name);
+    const struct managed_volume *v;
+
+    for (uint32_t i = 0; settings && (v = managed_next(o->manager, &i));) {
+        struct group_key id = group_key(v->id);
+        bool is_on =
+            v->record.default_schedule && !(v == o->proposal->volume && o->proposal->opts_out);
+        json_t *subject = find_live_subject(o, id.text);
+        if (!subject || !is_on || json_flag(has_own, id.text) || !default_schedule_concerns(v))
+            continue;
+
+        json_auto_t *own = json_copy(settings);
+        json_put_count(own, "left_backups", json_count(left_backups, id.text));
+        add_schedule(subject, name, own);
+        o->has_follower |= strcmp(name, template) == 0;
+    }
+}
+
+static void describe_new_volumes(struct outlook *o)
+{
+    const char *name;
+    json_auto_t *settings = find_default(o, &name);
+    json_t *subject = json_pack("{ss}", "title", "new volumes");
+    if (settings)
+        add_schedule(subject, name, settings);
+    json_object_set_new(o->state, "new volumes", subject);
+}
+
 /* `template` is the name of the template that the request changes, or "". */
 static void describe_schedules(struct outlook *o, const char *template)
 {
     json_auto_t *all = list_records(o, SCHEDULE_KIND);
+    json_auto_t *has_own = json_object(), *left_backups = json_object();
     json_t *record;
     const char *key;
     struct schedule s;
     json_object_foreach(all, key, record) {
         if (!schedule_read(record, &s))
             continue;
+        if (schedule_is_default(&s)) {
+            json_put_count(left_backups, s.volume.text, s.left_backups);
+            continue;
+        }
 
         json_auto_t *settings = settings_of(o, &s);
         o->has_follower |= strcmp(s.name, template) == 0 && find_template(o, &s).exists &&
                            find_live_subject(o, s.volume.text);
-        for (unsigned i = 0; i < schedule_count_volumes(&s); i++)
-            add_schedule(find_live_subject(o, schedule_volume(&s, i).text), s.name, settings);
+        for (unsigned i = 0; i < schedule_count_volumes(&s); i++) {
+            struct group_key id = schedule_volume(&s, i);
+            add_schedule(find_live_subject(o, id.text), s.name, settings);
+            if (default_schedule_yields_to(&s))
+                json_put_flag(has_own, id.text, true);
+        }
     }
+
+    describe_defaults(o, template, has_own, left_backups);
 }
 
 /* A template without volumes still protects the volumes that will be created from it. Deleting it
@@ -400,6 +461,8 @@ static json_t *describe(struct manager *m, const struct proposal *p, const struc
     describe_schedules(&o, sets_template ? scope->key : "");
     if (sets_template && !o.has_follower)
         describe_template(&o, scope->key);
+    if (scope->changes && strcmp(scope->kind, SETTINGS_KIND) == 0)
+        describe_new_volumes(&o);
     describe_mirrors(&o);
 
     json_decref(o.changed);

@@ -19,6 +19,7 @@ struct proposal {
 
     const struct managed_volume *volume; /* It gets `label`. Nothing else may change then. */
     const struct label *label;
+    bool opts_out; /* That volume also turns its property default-schedule off. */
 
     const struct inventory_node *removed_disk;
 };

@@ -5,6 +5,7 @@
 #define QBD_MANAGER_WATCH_WATCH_H
 
 #include "manager/api/operation.h"
+#include "manager/watch/coverage.h"
 
 /* ---- health_input.c ---- */
 
@@ -17,6 +18,8 @@ struct overview {
     struct health_unplaced *unplaced;
     struct health_missing *missing;
     struct health_former *kept;
+    struct manager *manager;
+    struct coverage coverage;
 };
 void overview_take(struct manager *m, struct overview *ret);
 void overview_free(struct overview *v);
@@ -27,6 +30,9 @@ json_t *overview_warnings(const struct overview *overview, const struct managed_
 json_t *overview_orphans(const struct manager *m); /* Returns an array of ORPHAN (openapi.json). */
 json_t *overview_status(const struct manager *m,
                         const struct overview *v); /* Only during a term. */
+/* Returns the input with the schedules, which are too costly for each overview. Call it only once,
+ * and only during a term. */
+struct health_input overview_with_schedules(const struct overview *v);
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
 json_t *overview_page(const struct manager *m, const struct uuid *manager);
 

@@ -182,7 +182,8 @@ function scheduleFields(s, isNew) {
         isNew && field("Name", { name: "name", value: s.name }),
         h("div.pair",
             field("Interval", { name: "every", value: s.every }, "Such as 15m, 1d or 1w."),
-            optionalField("Time of day", { name: "at", value: s.at }, "HH:MM in UTC."),
+            optionalField("Time of day", { name: "at", value: s.at },
+                "HH:MM in UTC, or with a zone, as in 02:00 Europe/Berlin."),
             field("Snapshots to keep", count("keep")),
             optionalField("Backups to keep", count("keep_backups"), "It needs a target.")),
         placeFields(s, false),
@@ -191,6 +192,9 @@ function scheduleFields(s, isNew) {
 }
 
 function scheduleRequest({ every, at, keep, keep_backups: backups, ...place }, old) {
+    if (!place.target?.trim() && (place.key_file?.trim() || backups || place.no_encryption))
+        throw new Error("Backups need a target. Enter one, or leave the other fields for " +
+            "backups empty.");
     return {
         every, at: at || undefined, keep: Number(keep),
         ...place.target && {
@@ -209,9 +213,11 @@ export function setSchedule(volume, old, list) {
         title: old ? `Change the schedule ${old.name}` : `Add a schedule to ${subject}`,
         confirm: "Save",
         prepare: () => get(path`/v1/schedules?volume_id=${volume.id}`),
-        body: () => [
+        body: (all) => [
             list && h("p", `It covers ${list.map(({ name }) => name).join(", ")} at one instant.`),
             old?.template && h("p", "After this change, it no longer follows its template."),
+            !old && all.some((other) => other.by_default) &&
+                h("p", "It takes the place of the default schedule."),
             scheduleFields(old ?? USUAL, !old),
         ],
         async submit({ name = old.name, ...values }, all) {
@@ -225,9 +231,11 @@ export function setSchedule(volume, old, list) {
     });
 }
 
-export function followTemplate(volume) {
+/* With a `list` that begins with the volume, they share one schedule. */
+export function followTemplate(volume, list) {
+    const subject = list ? format.plural(list.length, "volume") : volume.name;
     ask({
-        title: `Let ${volume.name} follow a template`,
+        title: `Let ${subject} follow a template`,
         confirm: "Follow",
         async prepare() {
             const templates = await listTemplates();
@@ -236,14 +244,17 @@ export function followTemplate(volume) {
             return templates;
         },
         body: (templates) => [
-            h("p", "The volume gets the template's schedule. Schedules with other names continue."),
+            h("p", list ? "They get one schedule, which covers them at one instant. "
+                : "The volume gets the template's schedule. ",
+            "It takes the place of the default schedule, and other schedules continue."),
             choice("Template", "template", "",
                 templates.map(({ name, every }) => [name, `${name}, every ${every}`])),
         ],
         async submit({ template }) {
             const url = path`/v1/volumes/${volume.id}/schedule?template=${template}`;
-            await requestReducing("PUT", url);
-            return `The volume ${volume.name} follows the template ${template}.`;
+            await requestReducing("PUT", url, list && { volume_ids: list.map(({ id }) => id) });
+            return list ? `The volumes follow the template ${template}.`
+                : `The volume ${volume.name} follows the template ${template}.`;
         },
     });
 }

@@ -105,13 +105,16 @@ export function watchBackups(id) {
 function scheduleText(schedule, volume) {
     return h("p.lead",
         h("span.actions", rowAction("Change", () => setSchedule(volume, schedule), schedule.name),
-            rowAction("Delete", () => deleteSchedule(schedule), schedule.name)),
+            !schedule.by_default &&
+                rowAction("Delete", () => deleteSchedule(schedule), schedule.name)),
         h("strong", schedule.name), `: a snapshot every ${schedule.every}`,
-        schedule.at && ` at ${schedule.at} UTC`, `. The newest ${schedule.keep} are kept, `,
+        schedule.at && ` at ${schedule.at}${schedule.at.includes(" ") ? "" : " UTC"}`,
+        `. The newest ${schedule.keep} are kept, `,
         schedule.target ? [`and ${schedule.keep_backups} as backups in `,
             h("code", schedule.target)] : "without a backup",
         ".", schedule.volumes && ` It covers ${schedule.volumes.join(", ")} at one instant.`,
-        schedule.template && " It follows its template. ",
+        schedule.by_default ? " It is the default schedule, which Properties can turn off. "
+            : schedule.template && " It follows its template. ",
         schedule.next_at && muted("Next run: ", time(schedule.next_at)));
 }
 
@@ -161,6 +164,8 @@ export function backupsCard(source, volume) {
 /* ---- the screens ---- */
 
 function scheduleBadge(state) {
+    if (state === "waiting")
+        return badge(state);
     return state === "ok" ? badge("on schedule", "ok") : badge(state, "warning");
 }
 

@@ -74,7 +74,8 @@ function verdict(status) {
     const tone = isStale ? "unknown" : status.health;
     return h("div.verdict", { class: tone }, h("span.emblem", icon(tone)),
         h("div", h("h2", isStale && "Last known: ", headline(status)),
-            h("p.muted", margin(status))));
+            h("p.muted", margin(status)),
+            status.backups?.volumes > 0 && h("p.muted", format.sentence(status.backups.message))));
 }
 
 function healthCard() {

@@ -5,7 +5,7 @@
  * the manager. In the other actions, each volume succeeds or fails on its own. */
 import { get, lacksManager, path, pick, request, requestIf } from "./api.js";
 import { attachedHosts, fence } from "./attachments.js";
-import { backUp, setSchedule } from "./backup_actions.js";
+import { backUp, followTemplate, setSchedule } from "./backup_actions.js";
 import { ask, choice, field } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -357,6 +357,7 @@ export class Selection {
                     button("Clone", cloneVolumes, all),
                     button("Back up", () => backUp(listText(all)), all),
                     button("Add schedule", () => setSchedule(all[0], undefined, all), all),
+                    button("Follow template", () => followTemplate(all[0], all), all),
                 ],
                 button("Properties", changeVolumes, all),
                 button("Detach by force", detachDownHosts,

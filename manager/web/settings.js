@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of the cluster's settings, versions, format level and credentials. */
 import { watchAccess } from "./access.js";
-import { get, pick, request, requestIf } from "./api.js";
+import { get, path, pick, request, requestIf } from "./api.js";
 import { configCard } from "./config.js";
 import { ask, choice, optionalField, toast } from "./dialog.js";
 import { h } from "./dom.js";
@@ -21,6 +21,7 @@ const SETTING_HINTS = {
     "keep-trash": "How long a deleted volume can be undeleted.",
     "default-clients": "The clients that a new volume admits, such as all.",
     "default-class": "The class of disks of a new volume, such as ssd, or any or auto.",
+    "default-schedule": "The template for all volumes without a schedule of their own.",
 };
 
 /* The values of base/api/resync_rate.h, in bytes per second. */
@@ -38,6 +39,14 @@ function settingField([name, value]) {
         : optionalField(name, { name, value }, SETTING_HINTS[name]);
 }
 
+async function announceFirstBackups(name) {
+    const template = await get(path`/v1/schedule-templates/${name}`);
+    const first = template.first_backups;
+    if (first?.volumes > 0)
+        toast("info", `The first backups of ${format.plural(first.volumes, "volume")} copy about ` +
+            `${format.size(first.data_bytes)}. They begin after one interval (${template.every}).`);
+}
+
 function changeSettings() {
     ask({
         title: "Settings of the cluster",
@@ -49,6 +58,11 @@ function changeSettings() {
             if (changes.length > 0)
                 await requestIf("/v1/settings", pick(old, ...changes.map(([name]) => name)),
                     "PATCH", "/v1/settings", Object.fromEntries(changes), requestReducing);
+
+            /* The settings are saved, so a failure of this estimate is no error. */
+            const template = values["default-schedule"];
+            if (template && template !== old["default-schedule"])
+                await announceFirstBackups(template).catch(() => null);
             return `${format.plural(changes.length, "setting")} changed.`;
         },
     });

@@ -82,7 +82,8 @@ export function listTemplates() {
 
 export function templateField(templates) {
     return templates.length > 0 && choice("Schedule", "schedule", "",
-        [["", "None"], ...templates.map(({ name, every }) => [name, `${name}, every ${every}`])]);
+        [["", "The default, if any"],
+            ...templates.map(({ name, every }) => [name, `${name}, every ${every}`])]);
 }
 
 export function createVolume() {
@@ -141,8 +142,9 @@ export async function patch(volume, changes, acceptedKinds) {
 
 /* Only the edited fields are sent, so the dialog does not undo the change of another user. */
 export function changeVolume(volume) {
-    /* The leader may not know the locality yet, which is on by default. */
-    const old = { name: volume.name, ...propertyTexts({ locality: true, ...volume }) };
+    /* The leader may not know these properties yet, which are on by default. */
+    const known = { locality: true, default_schedule: true, ...volume };
+    const old = { name: volume.name, ...propertyTexts(known) };
     old.class = volume.effective_class ?? old.class;
     ask({
         title: `Properties of ${volume.name}`,

@@ -49,6 +49,19 @@ function diskCount({ disks, replicas = 0, unavailable_disks: unavailable = [] })
         : h("span.flag.warning", { title }, icon("warning"), `${working}\u00a0of\u00a0${wanted}`);
 }
 
+const WITHOUT_BACKUP = { waiting: "Not yet", opted_out: "Opted out", missing: "None" };
+
+/* A missing backup is a warning only if the status takes it for one. */
+function lastBackup({ last_backup: backup, backup_state: name, schedules = [] }) {
+    const text = backup ? time(backup.created_at) : WITHOUT_BACKUP[name] ?? format.UNKNOWN;
+    const title = `Schedules: ${schedules.join(", ") || "none"}`;
+    const isProblem = name === "missing" &&
+        state.status.value?.problems.some(({ code }) => code === "backup_missing");
+    if (isProblem)
+        return h("span.flag.warning", { title }, icon("warning"), text);
+    return h(name === "recent" ? "span" : "span.muted", { title }, text);
+}
+
 const COLUMNS = [
     { title: "Name", kind: "text", sort: "name", cell: name },
     { title: "Health", sort: "health", cell: (v) => badge(v.health) },
@@ -59,8 +72,7 @@ const COLUMNS = [
     { title: "Snapshots", kind: "number optional", sort: "snapshots",
         cell: (v) => format.namedSnapshots(v) || muted(0) },
     { title: "Used by", kind: "optional", cell: user },
-    { title: "Last backup", kind: "number optional",
-        cell: (v) => (v.last_backup ? time(v.last_backup.created_at) : muted(format.UNKNOWN)) },
+    { title: "Last backup", kind: "number optional", cell: lastBackup },
     { title: "Disks", kind: "number optional", cell: diskCount },
 ];
 

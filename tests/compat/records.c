@@ -16,6 +16,7 @@
 #include "manager/catalog/user_record.h"
 #include "manager/catalog/volume_record.h"
 #include "manager/catalog/watch_record.h"
+#include "manager/schedule/expiry.h"
 #include "manager/schedule/schedule.h"
 
 static const struct {
@@ -37,6 +38,7 @@ static const struct {
     {VOLUME_KIND, volume_record_fields},
     {WATCH_KIND, watch_record_fields},
     {SCHEDULE_KIND, schedule_fields},
+    {EXPIRY_KIND, expiry_fields},
 };
 
 static const char *type_name(enum field_type type)

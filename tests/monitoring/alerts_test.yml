@@ -226,6 +226,27 @@ tests:
               summary: Disk d1 has found damaged blocks within the last day.
               description: qbd repairs them. Replace the disk if this happens again.
 
+  - name: a missing backup fires only in a cluster that expects backups
+    interval: 1m
+    input_series:
+      - series: 'qbd_volume_backup_missing{cluster="c",volume="db"}'
+        values: 1x20
+      - series: 'qbd_volume_backup_missing{cluster="c",volume="wal"}'
+        values: 0x20
+      - series: 'qbd_volume_backup_missing{cluster="lab",volume="db"}'
+        values: 1x20
+      - series: 'qbd_problem{cluster="c",code="backup_missing"}'
+        values: 1x20
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QbdBackupMissing, exp_alerts: []}
+      - eval_time: 16m
+        alertname: QbdBackupMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, volume: db}
+            exp_annotations:
+              summary: Volume db has no recent backup.
+              description: qbd schedule list shows the state of its schedules.
+
   - name: a mirror fires when its lag exceeds three intervals and a minute
     interval: 1m
     input_series:

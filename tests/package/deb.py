@@ -17,7 +17,7 @@ SUITE = platform.freedesktop_os_release().get("VERSION_CODENAME")
 DEBIAN_13 = "trixie"
 # What a host needs to boot, and to follow the guide. The dependencies of qbd are added.
 SYSTEM = ["systemd", "systemd-sysv", "udev", "dbus", "e2fsprogs", "lvm2", "ifupdown", "nbd-client"]
-SYSTEM += ["ca-certificates"]
+SYSTEM += ["ca-certificates", "tzdata"]
 
 
 def skip(reason):

@@ -9,6 +9,7 @@
 #include "base/util/units.h"
 #include "manager/jobs/clone.h"
 #include "manager/routes/volume/referrers.h"
+#include "manager/schedule/default_schedule.h"
 #include "manager/space/admission.h"
 
 #define CODE_RULE                                                                  \
@@ -37,7 +38,8 @@ static bool asks_for(const struct alteration *a, const char *key)
 /* Counts the properties of the request that are in the volume's record, and not in its label. */
 static size_t count_recorded(const struct alteration *a)
 {
-    return (size_t)asks_for(a, "locality") + (size_t)asks_for(a, "heal_on_any_class");
+    return (size_t)asks_for(a, "locality") + (size_t)asks_for(a, "heal_on_any_class") +
+           (size_t)asks_for(a, "default_schedule");
 }
 
 static bool lifts_storage_limit(const struct alteration *a)
@@ -288,6 +290,8 @@ static int record_properties(struct alteration *a)
         record.locality = json_flag(body, "locality");
     if (asks_for(a, "heal_on_any_class"))
         record.heals_on_any_class = json_flag(body, "heal_on_any_class");
+    if (asks_for(a, "default_schedule"))
+        record.default_schedule = json_flag(body, "default_schedule");
     if (asks_for(a, "class"))
         record.spans_classes = !*class_of_volume(json_text(body, "class"));
 
@@ -295,7 +299,10 @@ static int record_properties(struct alteration *a)
     a->has_effect |= json_object_size(changes) > 0;
 
     moves_wake(a->op.manager);
-    return managed_update_record(a->op.volume, &record);
+    int err = managed_update_record(a->op.volume, &record);
+    if (err == 0 && asks_for(a, "default_schedule"))
+        default_schedule_update(a->op.volume);
+    return err;
 }
 
 static void on_altered(struct operation *op)
@@ -452,7 +459,10 @@ static bool check_proposal(struct alteration *a)
     /* The caller need not decide about a rename that will be refused. */
     if (a->name && permission_check(v, 0, ACTION_RENAME, &refusal) == 0)
         TEXT_SET(label.name, a->name);
-    return proposal_check(a->op.rq, (struct proposal){.volume = v, .label = &label});
+
+    bool opts_out = json_is_false(json_object_get(a->op.rq->body, "default_schedule"));
+    return proposal_check(a->op.rq,
+                          (struct proposal){.volume = v, .label = &label, .opts_out = opts_out});
 }
 
 static bool read_alteration(struct alteration *a)

@@ -18,22 +18,26 @@ void referrers_find(const struct operation *op, struct referrers *ret)
 
     *ret = (struct referrers){.has_claim = (label->flags & LABEL_CSI) && label_is_visible(label) &&
                                            !claim_is_deleted(label, v->id)};
+    ret->has_default_schedule = *settings_default_schedule(op->manager);
     TEXT_SET(ret->volume, managed_name(v));
     TEXT_SET(ret->site, mirror_of(v).site);
 
     json_array_foreach(schedules, i, schedule)
-        if (used < sizeof ret->schedules)
+        if (used < sizeof ret->schedules && !json_flag(schedule, "by_default"))
             used += (size_t)snprintf(ret->schedules + used, sizeof ret->schedules - used, "%s%s",
                                      used ? ", " : "", json_text(schedule, "name"));
 }
 
 void referrers_warn(const struct referrers *r, const char *fate, json_t *warnings)
 {
+    const char *successor =
+        r->has_default_schedule
+            ? "only the default schedule"
+            : "no snapshots or backups without a template or `qbd schedule set`";
     if (*r->schedules)
-        json_array_append_new(
-            warnings, json_sprintf("its schedules (%s) %s; a new volume named %s gets no snapshots "
-                                   "or backups without a template or `qbd schedule set`",
-                                   r->schedules, fate, r->volume));
+        json_array_append_new(warnings,
+                              json_sprintf("its schedules (%s) %s; a new volume named %s gets %s",
+                                           r->schedules, fate, r->volume, successor));
     if (*r->site)
         json_array_append_new(
             warnings, json_sprintf("the rounds of its mirror with site %s %s; that site keeps its "

@@ -12,6 +12,7 @@ struct referrers {
     char schedules[SCHEDULES_PER_VOLUME_MAX * (NAME_MAX_BYTES + 2)]; /* Their names, or "". */
     char site[NAME_MAX_BYTES];                                       /* Of its mirror, or "". */
     bool has_claim;
+    bool has_default_schedule; /* The cluster has that setting. */
 };
 
 /* Finds those of the operation's volume. */

@@ -151,6 +151,7 @@ def create_volume(call, a, target):
     call.arguments["id"] = call("POST", "/v1/volumes", body)["id"]
     call("PATCH", VOLUME, body | {"shrink": False, "read_only": False, "csi": False})
     call("PATCH", VOLUME, {"locality": True, "heal_on_any_class": False})
+    call("PATCH", VOLUME, {"default_schedule": True})
     call("PATCH", VOLUME, {"restore": False})
     call("PATCH", VOLUME, {"add_clients": ["unknown"], "remove_clients": ["other"]})
     for _ in range(2):
@@ -255,6 +256,14 @@ def use_clone(call):
     call("PUT", VOLUME + "/schedule?template=plain", id=protected)
     call("DELETE", VOLUME + "?now=true", id=protected)
     call("DELETE", "/v1/schedule-templates/{template}", template="plain")
+
+    unprotected = call("POST", "/v1/volumes", {"name": "bare", "size_bytes": MIB, "replicas": 1})
+    call("PATCH", "/v1/settings", {"default-schedule": "gold"})
+    call("GET", "/v1/schedule-templates/{template}", template="gold")
+    url = f"/v1/schedules?volume_id={unprotected['id']}"
+    wait_until("the default schedule", lambda: call("GET", url))
+    call("PATCH", "/v1/settings", {"default-schedule": "none"})
+    call("DELETE", VOLUME + "?now=true", id=unprotected["id"])
     both = {"every": "1d", "keep": 1, "volume_ids": [call.arguments["id"], partner["id"]]}
     call("PUT", VOLUME + "/schedule?name=both", both)
     call("DELETE", VOLUME + "/schedule?name=both")

@@ -229,7 +229,7 @@ TEST(hung_targets_are_named_and_delay_no_other)
     rig.new_child_state = CHILD_SUCCEEDED;
     set(99, "1h", 1, "/b");
     rig_run(10);
-    assert_string_equal(shown("state"), "ok");
+    assert_string_equal(shown("state"), "waiting");
     assert_int_equal(count_children("prune"), 1);
     rig_run(HOUR / 2);
     assert_true(rig.child[0].killed);

@@ -239,7 +239,7 @@ static void check(const struct plan *p)
     require(schedule_find(rig.catalog, schedule_key(group_key(p->volume).text, p->name).text, &s),
             p, "the record is valid");
     uint64_t wall_s = record_now_s(rig.scheduler->jobs.reactor);
-    bool is_ok = schedule_is_ok(&s, wall_s);
+    bool is_ok = schedule_judge(&s, wall_s, NULL) <= SCHEDULE_WAITING;
     const struct backup *good = newest_good(p);
     bool is_stale = rig_now_s() > (good ? good->taken_s : 0) + 2 * p->every_s + ROUNDING_S;
     n_stale += is_stale;

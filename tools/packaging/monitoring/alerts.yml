@@ -145,6 +145,17 @@ groups:
           summary: "{{ $labels.volume }} on {{ $labels.replica }} had no scrub for two weeks."
           description: Run qbd scrub --now, and check the option --scrub-rate of qbd-replica.
 
+      # The problem exists only if the cluster has a default schedule with a target.
+      - alert: QbdBackupMissing
+        expr: >
+          max by (cluster, volume) (qbd_volume_backup_missing) == 1
+          and on (cluster) qbd_problem{code="backup_missing"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Volume {{ $labels.volume }} has no recent backup.
+          description: qbd schedule list shows the state of its schedules.
+
       - alert: QbdMirrorBehind
         expr: >
           max by (cluster, volume, site) (qbd_mirror_lag_seconds)

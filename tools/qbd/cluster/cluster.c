@@ -17,7 +17,7 @@ static void print_setting(const char *key, const char *value)
     else if (strcmp(key, "resync-ceiling") == 0)
         default_rate = RESYNC_CEILING_DEFAULT_BYTES_PER_S;
 
-    printf("%-15s %s", key, value);
+    printf("%-16s %s", key, value);
     if (default_rate > 0 && strcmp(value, "default") == 0)
         printf(" (%s/s)", units_size(default_rate).s);
     putchar('\n');
@@ -46,11 +46,35 @@ static int get_settings(struct invocation *in)
     return 0;
 }
 
+/* The setting is made, so a failure to ask for this estimate is no error. */
+static void print_first_backups(struct invocation *in, const char *template)
+{
+    json_t *o = verb_call(in, "GET", NULL, "/v1/schedule-templates/%s", template);
+    json_t *first = json_object_get(o, "first_backups");
+    FILE *f = in->option[VERB_JSON] ? stderr : stdout;
+    uint64_t n = json_count(first, "volumes");
+
+    if (json_is_null(first))
+        fprintf(f, "this template has no target, so it takes only snapshots\n");
+    else if (n > 0)
+        fprintf(f,
+                "%" PRIu64 " volume%s a first backup, which copies about %s to %s\n"
+                "the first run on a volume comes after one interval (%s)\n",
+                n, n == 1 ? " gets" : "s get", units_size(json_count(first, "data_bytes")).s,
+                json_text(o, "target"), json_text(o, "every"));
+}
+
 static int set_setting(struct invocation *in)
 {
     const char *key = in->argument[0], *value = in->argument[1];
     json_t *all = reduction_call(in, NULL, "PATCH", json_pack("{s:s}", key, value), "/v1/settings");
-    return output_result(in, all, "%s is %s", key, json_text_or(all, key, value));
+    const char *stored = json_text_or(all, key, value);
+    bool is_schedule = strcmp(key, "default-schedule") == 0;
+
+    int err = output_result(in, all, "%s is %s", key, is_schedule && !*stored ? "none" : stored);
+    if (err == 0 && is_schedule && *stored)
+        print_first_backups(in, stored);
+    return err;
 }
 
 static int upgrade(struct invocation *in)
@@ -163,6 +187,7 @@ int command_cluster(int argc, char **argv)
                     "  resync-ceiling   The most bytes per second of a resync\n"
                     "  default-clients  The client list of new volumes, such as all\n"
                     "  default-class    The class of new volumes, such as ssd, or any or auto\n"
+                    "  default-schedule The template that protects all volumes, or none\n"
                     "  keep-trash       How long a deleted volume can be undeleted, such as 7d\n"
                     "  require-tls      Refuse NBD clients without TLS: on or off\n"
                     "  encrypt-data     Encrypt the volumes' data between hosts: on or off\n"

@@ -164,6 +164,12 @@ static void print_snapshots(FILE *f, json_t *status)
                 number(volumes, "clones"), plural(number(volumes, "clones")));
 }
 
+static void print_backups(FILE *f, json_t *backups)
+{
+    if (number(backups, "volumes") > 0)
+        fprintf(f, "backups:   %s\n", json_text(backups, "message"));
+}
+
 static void print_mirrors(FILE *f, json_t *mirrors)
 {
     uint64_t lag_s = 0;
@@ -274,6 +280,7 @@ static void print_summary(FILE *f, json_t *status)
     print_versions(f, status);
     print_space(f, json_object_get(status, "capacity"));
     print_snapshots(f, status);
+    print_backups(f, json_object_get(status, "backups"));
     print_mirrors(f, json_object_get(status, "mirrors"));
     print_trash(f, status);
     print_clients(f, json_object_get(status, "clients"));

@@ -37,6 +37,22 @@ static json_t *base_text(json_t *base)
     return json_sprintf("%s%s%s", origin, *snapshot ? "@" : "", snapshot);
 }
 
+/* Returns the age of the newest backup for the list, or the reason why there is none. */
+static json_t *backup_age_text(json_t *volume)
+{
+    const char *state = json_text(volume, "backup_state");
+    if (!json_object_get(volume, "backup_age_seconds"))
+        return *state && strcmp(state, "left_out") != 0 ? json_string(state) : json_null();
+
+    uint64_t age_s = json_count(volume, "backup_age_seconds");
+    const char *remark = strcmp(state, "missing") == 0 ? "(old)" : "";
+    if (age_s >= 2 * 86400)
+        return json_sprintf("%" PRIu64 "d%s", age_s / 86400, remark);
+    if (age_s >= 3600)
+        return json_sprintf("%" PRIu64 "h%s", age_s / 3600, remark);
+    return json_sprintf("%" PRIu64 "m%s", age_s / 60, remark);
+}
+
 /* Adds the texts that the table and the fields show for attachments, base and rewrite. */
 static void add_texts(json_t *volume)
 {
@@ -106,6 +122,9 @@ int display_list_volumes(struct invocation *in)
                                {"CONNECTED", "connected", COLUMN_MEDIUM},
                                {"BASE", "base_text", COLUMN_LOW},
                                {"DISKS", "disks", COLUMN_LOW},
+                               {"CLASS", "effective_class", COLUMN_LOW},
+                               {"SCHEDULE", "schedules", COLUMN_MEDIUM},
+                               {"LAST_BACKUP", "backup_age_text", COLUMN_HIGH},
                                {0}, /* For the erasure code, if a volume has one. */
                                {0}, /* For the writer, likewise. */
                                {0}};
@@ -134,6 +153,7 @@ int display_list_volumes(struct invocation *in)
         has_erasure |= json_text_or(volume, "erasure", NULL) != NULL;
         has_writer |= json_text_or(volume, "writer", NULL) != NULL;
         json_object_set_new(volume, "disks", disks_text(volume));
+        json_object_set_new(volume, "backup_age_text", backup_age_text(volume));
     }
 
     struct column *optional = &columns[ARRAY_LEN(columns) - 3];
@@ -201,6 +221,19 @@ static void add_locality_texts(struct invocation *in, json_t *volume)
 static void add_backup_text(json_t *volume)
 {
     json_t *backup = json_object_get(volume, "last_backup");
+    json_t *schedules = json_object_get(volume, "schedules");
+
+    if (json_array_size(schedules) > 0)
+        json_object_set(volume, "schedule_text", schedules);
+    else if (schedules)
+        json_put_text(volume, "schedule_text",
+                      json_flag(volume, "default_schedule") ? "none"
+                                                            : "none; default-schedule is off");
+
+    if (json_text_is(volume, "backup_state", "waiting"))
+        json_put_text(volume, "backup_text", "none yet");
+    else if (json_text_is(volume, "backup_state", "missing"))
+        json_put_text(volume, "backup_text", "none");
     if (json_is_object(backup))
         json_object_set_new(volume, "backup_text",
                             json_sprintf("%s of %s, in %s, made on %s",
@@ -282,6 +315,7 @@ int display_show_volume(struct invocation *in)
                                                  {"on all disks:", "raw_bytes"},
                                                  {"temporary:", "temporary_bytes"},
                                                  {"base:", "base_text"},
+                                                 {"schedule:", "schedule_text"},
                                                  {"last backup:", "backup_text"},
                                                  {"job:", "job"},
                                                  {"rollback:", "rollback_text"},

@@ -57,7 +57,7 @@ static const char *schedule_name(struct invocation *in)
     const char *template = in->option[VERB_TEMPLATE], *name = in->option[VERB_SCHEDULE];
     if (template && (in->argument[0] || name))
         options_fail("--template takes neither a volume nor --name; a volume gets a template's "
-                     "schedule from qbd volume set NAME schedule TEMPLATE");
+                     "schedule from qbd volume set NAME[,NAME...] schedule TEMPLATE");
     if (!template && !in->argument[0])
         options_fail("an argument is missing; expected %s VOLUME, or --template NAME", in->name);
     return verb_name(in, template ? template : name ? name : "default");
@@ -179,17 +179,19 @@ static int set_schedule(struct invocation *in)
 
 int schedule_follow_template(struct invocation *in, const char *volume, const char *template)
 {
-    const char *id = json_text(verb_find_volume(in, volume, true), "id");
-    json_t *other, *all = *id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
+    json_t *ids = find_volume_ids(in);
+    const char *id = json_string_value(json_array_get(ids, 0));
+    json_t *other, *all = id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
     if (!all)
         return -1;
 
+    json_t *body = json_array_size(ids) > 1 ? json_pack("{sO}", "volume_ids", ids) : NULL;
     json_t *reply = reduction_call(in, &(struct reduction_options){.names_nothing = true}, "PUT",
-                                   NULL, "/v1/volumes/%s/schedule?template=%s", id, template);
+                                   body, "/v1/volumes/%s/schedule?template=%s", id, template);
 
     size_t i;
     json_array_foreach(reply ? all : NULL, i, other)
-        if (!json_text_is(other, "name", template))
+        if (!json_text_is(other, "name", template) && !json_flag(other, "by_default"))
             fprintf(stderr,
                     "%s: warning: the schedule %s also continues; qbd schedule delete %s --name "
                     "%s%s ends it\n",

@@ -449,6 +449,11 @@ static char *generate_reference(const struct sheet *s, const char *old)
     return text;
 }
 
+static struct health_backup recent_backup(void *user, uint64_t volume)
+{
+    return (struct health_backup){.state = COVERAGE_RECENT, .has_age = true};
+}
+
 TEST(the_reference_has_the_generated_tables)
 {
     static char old[1 << 18];
@@ -471,6 +476,8 @@ TEST(the_reference_has_the_generated_tables)
     rig_report(0, &coded);
     rig_disk(0)->shard[0].witness_growth.known = true;
     book_merge(rig.book, &host);
+    rig.in.knows_schedules = true;
+    rig.in.backup_of = recent_backup;
     rig.in.schedules =
         json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed", "every_seconds", 60,
                   "snapshot_age_seconds", 1, "backup_age_seconds", 2);

@@ -78,7 +78,7 @@ TEST(a_slow_creation_and_an_import_do_not_make_the_schedule_fail)
     pass_s(10);
     assert_true(done);
     uint64_t id = id_of(json_array_get(ask("GET /v1/volumes?search=incomplete"), 0));
-    assert_string_equal(json_text(schedule_of(id), "state"), "ok");
+    assert_string_equal(json_text(schedule_of(id), "state"), "waiting");
     ask("PATCH " VOLUME " {'name':'new'}", id);
     pass_s(3);
     assert_int_equal(count_snapshots(id), 1);
@@ -104,7 +104,7 @@ TEST(a_first_run_waits_for_a_short_flatten_and_reports_a_long_one)
     uint64_t id = flatten_with_schedule("short");
     pass_s(10);
     assert_false(json_flag(ask("GET " VOLUME "/flatten", id), "done"));
-    assert_string_equal(json_text(schedule_of(id), "state"), "ok");
+    assert_string_equal(json_text(schedule_of(id), "state"), "waiting");
     release_messages();
     pass_s(30);
     assert_int_equal(count_snapshots(id), 1);
