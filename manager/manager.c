@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Assembles a manager from its parts, and takes it apart again. */
+#include "manager/config/target_copies.h"
 #include "manager/space/admission.h"
 #include "manager/manager.h"
 
@@ -38,6 +39,7 @@ static void on_tick(struct manager *m)
 
     default_schedule_tick(m);
     scheduler_tick(m->scheduler);
+    target_copies_tick(m);
     list_jobs_tick(m);
     rollback_announce_ends(m);
     claims_tick(m);
@@ -54,6 +56,7 @@ static void on_term_end(struct manager *m)
 {
     operations_abort(m);
     list_jobs_abort(m);
+    target_copies_abort(m);
     scheduler_abort(m->scheduler);
     mirrors_abort(m->mirrors);
     observer_end(m);
@@ -117,6 +120,7 @@ static void on_close_timer(struct timer *timer)
 
     /* The parts are freed once the catalog is released and all callers have left. */
     if (!m->term.volume && server_count_callers(&m->server) == 0) {
+        target_copies_abort(m);
         scheduler_free(m->scheduler);
         mirrors_free(m->mirrors);
         leader_free(m);

@@ -21,7 +21,7 @@ find_package(Threads REQUIRED)
 library(qbd_tools_lib lib/* device/* device USES qbd_analysis
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
   PkgConfig::EXPAT PkgConfig::SECCOMP PkgConfig::UTIL_LINUX PkgConfig::MAGIC Threads::Threads m)
-library(qbd_tools host host/* backup mirror qbd/* USES qbd_tools_lib)
+library(qbd_tools host host/* backup backup/* mirror qbd/* USES qbd_tools_lib)
 
 # qbd client add writes this unit for machines without qbd, so its text is part of the program.
 set(client_unit qbd/cluster/qbd-nbd@.service)

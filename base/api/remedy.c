@@ -140,6 +140,7 @@ static const struct remedy remedies[] = {
      .neutral = "change the setting default-schedule"},
     {"create_template template", "create it with `qbd schedule set --template {template}`",
      .neutral = "create the template {template}"},
+    {"resume_backups", "run `qbd schedule resume --all`", .neutral = "resume the backups"},
     {"delete_orphan id", "run `qbd orphan delete {id}`", "delete the orphan {id}",
      "DELETE", .path = "/v1/orphans/{id}"},
     

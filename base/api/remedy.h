@@ -107,6 +107,12 @@
 #define DO_SET_DEFAULT_SCHEDULE REMEDY("set_default_schedule")
 #define DO_HAND_TO_CSI REMEDY("set_property %s csi on")
 
+/* Backups. */
+#define DO_RESUME_BACKUPS REMEDY("resume_backups")
+#define BACKUPS_PAUSED_TEXT                                                                      \
+    "all backups and prunes are paused, because this cluster was restored from backups; unless " \
+    "the original cluster still runs, " DO_RESUME_BACKUPS
+
 /* Actions that need a shell on a host. */
 #define DO_ADD_DISK REMEDY("add_disk")
 #define DO_ADD_DISK_ON REMEDY("add_disk_on %s")

@@ -7,6 +7,15 @@ changed blocks. Still, every backup is complete: you can restore or delete them 
 *create* and *restore* run on a host of the cluster. The other verbs need only the target. Every
 verb can be interrupted and repeated. A repeated *restore* on the same host continues.
 
+A volume that is restored under its old name gets back its clients, limits and schedules, and the
+command warns of those that it leaves out. Under a new name, it gets none of them.
+
+Each target also has the configuration of the clusters that write to it. *restore --all* fills an
+empty cluster with that configuration and the newest backup of each volume. It first prints what it
+needs, and changes nothing if hosts or space are missing. A volume without a backup is named, and is
+not created. The users get no passwords. *--replicas*, *--erasure*, *--class* and *--clients* apply
+to all volumes. The cluster then writes to no target until *qbd schedule resume --all*.
+
 *verify* records the damage that it finds, and the next backup stores that data again.
 *prune --keep* _N_ keeps the newest _N_ backups, and the newest _N_ without known damage.
 
@@ -48,7 +57,13 @@ With *--json*, the verbs print these results:
 	_freed_bytes_ and _noncurrent_bytes_ (removed data that the bucket keeps as old versions).
 
 *restore*
-	The new volume. Its _warnings_ say if it lacks the layout or the class of the original.
+	The new volume. Its _warnings_ say which properties of the original it lacks.
+
+*restore --all*
+	_cluster_, _saved_at_, _volumes_, _needs_, _targets_, _key_files_, _users_, _other_backups_
+	(the newest of each other volume) and _warnings_. A volume has _name_, _backup_ (or null),
+	_state_ (pending, restored, no_backup or failed) and maybe _error_. A need has _class_,
+	_hosts_, _witness_, _raw_bytes_ and _host_bytes_ (one copy of all its volumes).
 
 *open*
 	The backup, with _sector_size_bytes_, _uri_ and _socket_, as soon as clients can connect.
@@ -59,7 +74,7 @@ current phase. A line appears at most once a second, and only if the command has
 # EXIT STATUS
 
 0 on success, and 2 if the command line is wrong. 1 on a failure, if *verify* finds a damaged
-backup, or if *--salvage* has skipped data.
+backup, if *--salvage* has skipped data, or if *restore --all* has left out a volume with a backup.
 
 # ENVIRONMENT
 
@@ -109,6 +124,14 @@ Restore a backup as a new volume, in this or in another cluster:
 ```
 qbd backup list /mnt/backups db
 qbd backup restore /mnt/backups db@monday db2
+qbd backup restore /mnt/backups db db3 --latest
+```
+
+Bring a lost cluster back on new hosts:
+
+```
+qbd backup restore s3://backups/qbd --all --key-file backup.key
+qbd schedule resume --all
 ```
 
 Make an encrypted backup in S3:

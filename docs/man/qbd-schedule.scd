@@ -16,6 +16,9 @@ A target in S3 that has no backups yet needs *--key-file* or *--no-encryption*.
 
 A schedule freezes no file system. Its snapshots hold what a disk would hold after a power cut.
 
+After *qbd backup restore --all*, the schedules take snapshots, but make no backups until
+*resume --all*. Never resume a cluster that you have restored only as a test.
+
 # FILES
 
 _/etc/qbd/backup.env_

@@ -17,6 +17,8 @@ const struct field settings_record_fields[] = {
     {FIELD("default-class", settings_record, default_class)},
     {FIELD("default-schedule", settings_record, default_schedule)},
     {FIELD("chosen_class", settings_record, chosen_class)},
+    {FIELD("backups_paused", settings_record, backups_paused)},
+    {FIELD("paused_by", settings_record, paused_by)},
     {0},
 };
 

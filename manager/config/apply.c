@@ -40,7 +40,10 @@ struct application {
 
 void route_get_config(struct api_request *rq)
 {
-    api_reply(rq, 200, config_export(rq->manager));
+    struct manager *m = rq->manager;
+    api_reply(rq, 200,
+              request_has_flag(rq, "identities") ? config_export_with_identities(m)
+                                                 : config_export(m));
 }
 
 /* ---- outcomes ---- */
@@ -214,6 +217,8 @@ static void send_change(struct application *a, unsigned i)
     json_t *body = json_deep_copy(json_object_get(change, "after"));
     if (json_text_is(change, "kind", "settings"))
         calls_submit(new_request(a, i, "PATCH", body), "/v1/settings");
+    else if (json_text_is(change, "kind", "pause"))
+        calls_submit(new_request(a, i, "PUT", body), "/v1/backup-pause");
     else if (json_text_is(change, "kind", "template"))
         calls_submit(new_request(a, i, "PUT", body), "/v1/schedule-templates/%s", name);
     else if (json_text_is(change, "kind", "schedule"))

@@ -13,6 +13,7 @@
 #include "base/util/must.h"
 #include "manager/api/operation.h"
 #include "manager/catalog/user_record.h"
+#include "manager/jobs/backup_job.h"
 #include "manager/jobs/launcher.h"
 #include "manager/schedule/template.h"
 
@@ -274,7 +275,26 @@ static json_t *describe(const struct manager *m, bool only_to_first)
 
 json_t *config_export(struct manager *m)
 {
-    return describe(m, true);
+    json_t *document = describe(m, true);
+    if (backup_pause_is_on(m->term.catalog))
+        json_put_flag(document, CONFIG_PAUSED, true);
+    return document;
+}
+
+json_t *config_export_with_identities(struct manager *m)
+{
+    json_t *document = config_export(m), *identities = json_object();
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        const char *origin = *v->record.restored_from ? v->record.restored_from : NULL;
+        if (is_described(v))
+            json_object_set_new(
+                identities, managed_name(v),
+                json_pack("{ss ss*}", "id", group_key(v->id).text, "restored_from", origin));
+    }
+
+    json_object_set_new(document, "identities", identities);
+    return document;
 }
 
 json_t *config_describe(struct manager *m)

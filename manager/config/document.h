@@ -12,9 +12,12 @@
 #include "manager/schedule/schedule.h"
 
 #define CONFIG_VERSION 1
+#define CONFIG_PAUSED "backups_paused" /* A document can begin the pause, but cannot end it. */
 
 /* Returns a Config (openapi.json), in which everything is sorted by name. */
 json_t *config_export(struct manager *m);
+/* Also has the member `identities`, by which a restore finds the backups of each volume. */
+json_t *config_export_with_identities(struct manager *m);
 /* Like config_export(), but each volume of a schedule has that schedule, and not only the first. */
 json_t *config_describe(struct manager *m);
 

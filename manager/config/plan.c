@@ -7,6 +7,7 @@
 #include "base/proto/client_list.h"
 #include "manager/catalog/user_record.h"
 #include "manager/config/plan_internal.h"
+#include "manager/jobs/backup_job.h"
 
 /* ---- settings ---- */
 
@@ -156,14 +157,15 @@ static int check_outline(struct planning *p, json_t *document)
         return planning_refuse(p, at, "qbd " QBD_VERSION " reads only the version %d of the file",
                                CONFIG_VERSION);
 
-    json_auto_t *known =
-        json_pack("[sssss]", "version", "settings", "templates", "volumes", "users");
+    json_auto_t *known = json_pack("[ssssss]", "version", "settings", "templates", "volumes",
+                                   "users", CONFIG_PAUSED);
     const char *key;
     json_t *value;
     json_object_foreach(document, key, value) {
         if (!json_has_text(known, key))
             return planning_refuse_member(p, PLACE(NULL, key), json_incref(known));
-        if (value != version && planning_check_type(p, PLACE(NULL, key), value, JSON_OBJECT) < 0)
+        json_type type = strcmp(key, CONFIG_PAUSED) == 0 ? JSON_TRUE : JSON_OBJECT;
+        if (value != version && planning_check_type(p, PLACE(NULL, key), value, type) < 0)
             return -1;
     }
     return 0;
@@ -179,12 +181,26 @@ static void note_unnamed(struct planning *p, const json_t *document, const char 
             planning_note(p, "the file lacks the %s %s, which stays", noun, name);
 }
 
+/* The schedules of a restored cluster must not write to the targets of the original. */
+static void plan_pause(struct planning *p, const json_t *document)
+{
+    if (!json_flag(document, CONFIG_PAUSED) || backup_pause_is_on(p->manager->term.catalog))
+        return;
+    json_array_append_new(p->plan->changes,
+                          json_pack("{ss ss ss s{ss} ss}", "action", "create", "kind", "pause",
+                                    "name", "", "after", "restore", "", "message",
+                                    "pause all backups"));
+}
+
 static int plan_document(struct planning *p, json_t *document)
 {
     json_auto_t *first = json_object(), *early = json_object(), *last = json_object();
     json_t *volumes = json_object_get(document, "volumes");
-    if (check_outline(p, document) < 0 ||
-        plan_templates(p, json_object_get(document, "templates")) < 0 ||
+    if (check_outline(p, document) < 0)
+        return -1;
+
+    plan_pause(p, document);
+    if (plan_templates(p, json_object_get(document, "templates")) < 0 ||
         compare_settings(p, json_object_get(document, "settings"),
                          &(struct setting_changes){first, early, last}) < 0)
         return -1;

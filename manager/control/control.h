@@ -281,6 +281,7 @@ struct manager {
     /* Returns true while another record needs the tombstone as proof of the volume's end. */
     bool (*needs_tombstone)(const struct managed_volume *v);
     struct scheduler *scheduler;
+    struct target_copies *target_copies;
     struct mirrors *mirrors;
     struct cluster_observer *observer; /* NULL unless term.leading is true. */
     struct outage_watch *outages;

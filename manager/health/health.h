@@ -126,6 +126,7 @@ struct health_input {
     json_t *host_reports;     /* A host -> its HostReport (openapi.json), with `received_ns`. */
     json_t *late_hosts;       /* The names of the storage hosts that may lack a removal. */
     json_t *host_records;     /* A host -> its record, for host_record_decode(). */
+    bool backups_are_paused;
     struct leftovers leftovers;
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */

@@ -169,6 +169,8 @@ static void note_backups(json_t *notes, const struct health_input *in, const str
 json_t *notes_describe(const struct health_input *in, const struct totals *t)
 {
     json_t *notes = json_array();
+    if (in->backups_are_paused)
+        add_note(notes, "backups_paused", BACKUPS_PAUSED_TEXT);
     add_note(notes, "too_few_hosts", "%s", health_describe_missing_hosts(in).s);
     note_access(notes, in, t);
     note_volatile_disks(notes, in->inventory);

@@ -21,6 +21,11 @@ struct schedule_counts health_check_schedules(const struct health_input *in, str
                          " for the error of each schedule. If a target is full, " SEE_BACKUPS
                          ", and let the schedule keep fewer backups.",
                          "the schedule %s of %s has failed: %s", s->name, s->volume, s->cause.text);
+        else if (in->backups_are_paused)
+            problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
+                         "Unless the original cluster still runs, " DO_RESUME_BACKUPS ".",
+                         "the schedule %s of %s is overdue, and all backups are paused", s->name,
+                         s->volume);
         else
             problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
                          SEE_SCHEDULES ". If the schedule waits for a mirror, follow the advice "

@@ -228,6 +228,9 @@ static bool may_start(const struct backup_jobs *jobs, const struct backup_job *j
 {
     unsigned n_active = 0, n_at_target = 0;
 
+    if (backup_request_writes(job->request) && backup_pause_is_on(jobs->catalog))
+        return false;
+
     /* A restore must not create a volume that no record would continue. */
     if (job->is_recorded && !catalog_is_durable(jobs->catalog, JOB_KIND, job->id.text))
         return false;
@@ -378,7 +381,8 @@ json_t *backup_jobs_describe(const struct backup_jobs *jobs)
 {
     json_t *all = json_array();
     list_for_each(p, &jobs->all)
-        if (!job_of(p)->is_superseded)
+        if (!job_of(p)->is_superseded &&
+            !json_text_is(job_of(p)->request, "action", BACKUP_SAVE_CONFIG))
             json_array_append_new(all, backup_job_describe(job_of(p), false));
     return all;
 }

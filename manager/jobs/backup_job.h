@@ -21,6 +21,7 @@
 #define BACKUP_JOBS_WAITING_MAX 64u
 #define BACKUP_STOP_REASON "an operator has asked for that"
 #define BACKUP_RESULT_MAX_BYTES (8u << 20)
+#define BACKUP_SAVE_CONFIG "save-config" /* Only the leader itself starts this action. */
 
 enum backup_state { BACKUP_WAITING, BACKUP_RUNNING, BACKUP_DONE, BACKUP_FAILED, BACKUP_CANCELED };
 
@@ -84,7 +85,8 @@ unsigned backup_jobs_count(const struct backup_jobs *jobs, enum backup_state sta
 struct backup_job *backup_jobs_find(const struct backup_jobs *jobs, const char *id);
 /* Returns true if a listing with BACKUP_SCHEDULED uses the target, even if it was canceled. */
 bool backup_jobs_are_listing(const struct backup_jobs *jobs, const char *target);
-/* Returns an array of BACKUP_JOB (openapi.json) without their results. */
+/* Returns an array of BACKUP_JOB (openapi.json) without their results, and without those that only
+ * save the configuration. */
 json_t *backup_jobs_describe(const struct backup_jobs *jobs);
 
 /* Checks an untrusted BACKUP_REQUEST (openapi.json). Returns 0 or -1. */
@@ -120,11 +122,22 @@ void backup_jobs_reconcile(struct backup_jobs *jobs, struct catalog *c);
  * job_begin(). */
 MUST_USE int backup_job_record(struct backup_jobs *jobs, struct backup_job *job,
                                const char *volume_ids, const struct api_request *rq);
-/* Returns the id of the job that restores to this name, or NULL. */
+/* Returns the id of a job that may restore to this name, or NULL. "" stands for all names. */
 const char *backup_jobs_find_restore(const struct backup_jobs *jobs, const char *name);
 /* Returns false if a request comes from a run of a restore that may no longer act. Otherwise it
  * stores the run's checkpoint. It may be called at any time while the manager leads. */
 bool backup_jobs_admit(struct backup_jobs *jobs, const json_t *query);
+
+/* ---- backup_pause.c ---- */
+
+/* A manager of version 0.4 would ignore the pause. */
+#define BACKUP_PAUSE_LEVEL 3u
+
+/* Returns true while the cluster must not write to any target. A cluster that was restored from
+ * backups has the schedules of the original, which may still run. `c` may be NULL. */
+bool backup_pause_is_on(const struct catalog *c);
+/* `by` identifies the restore that begins the pause, or is "". It fails like catalog_update(). */
+MUST_USE int backup_pause_set(struct catalog *c, bool is_on, const char *by);
 
 /* ---- backup_request.c ---- */
 
@@ -133,6 +146,8 @@ struct backup_command {
     struct launch launch;
     char options[LAUNCH_ARGUMENTS_MAX][LABEL_CLIENTS_BYTES + 320];
 };
+/* Returns true if the job changes the backups in its target. */
+bool backup_request_writes(const json_t *request);
 /* The request must have passed backup_request_check(). */
 void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *ret);
 

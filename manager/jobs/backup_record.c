@@ -14,6 +14,9 @@ static struct why title_of(const json_t *request)
     /* A long list of volumes must leave room for the target. */
     if (json_text_is(request, "action", "create"))
         why_set(&title, "the backup of %.140s to %s", backup, target);
+    else if (json_flag(request, "all"))
+        why_set(&title, "the %s of a cluster from %s",
+                json_flag(request, "dry_run") ? "check for the restore" : "restore", target);
     else if (json_text_is(request, "action", "restore"))
         why_set(&title, "the restore of %.140s as volume %s from %s", backup,
                 json_text(request, "name"), target);
@@ -118,8 +121,12 @@ const char *backup_jobs_find_restore(const struct backup_jobs *jobs, const char 
     struct job_record record;
     for (struct catalog_cursor at = {0}; job_record_next(jobs->catalog, &at, &record);) {
         bool is_active = record.state == JOB_RUNNING && !record.must_stop;
-        if (is_active && record.type == JOB_TYPE_BACKUP &&
-            json_text_is(record.request, "name", name))
+        bool restores = record.type == JOB_TYPE_BACKUP &&
+                        json_text_is(record.request, "action", "restore") &&
+                        !json_flag(record.request, "dry_run");
+        bool has_name = !*name || json_flag(record.request, "all") ||
+                        json_text_is(record.request, "name", name);
+        if (is_active && restores && has_name)
             return record.id;
     }
     return NULL;

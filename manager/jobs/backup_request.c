@@ -17,10 +17,22 @@
 #define LIST_MAX_BYTES ((SNAPSHOT_VOLUMES_MAX + 1) * NAME_MAX_BYTES)
 #define PART_MAX_BYTES 30u
 
-enum action { CREATE = 1, RESTORE = 2, VERIFY = 4, PRUNE = 8, LIST = 16, ALL = 31 };
+/* RESTORE_ALL is the action restore with the member `all`. */
+enum action {
+    CREATE = 1,
+    RESTORE_ONE = 2,
+    VERIFY = 4,
+    PRUNE = 8,
+    LIST = 16,
+    SAVE_CONFIG = 32,
+    RESTORE_ALL = 64,
+    RESTORE = RESTORE_ONE | RESTORE_ALL,
+    ALL = 127,
+};
 
 /* In the order of their bits. */
-static const char *const actions[] = {"create", "restore", "verify", "prune", "list"};
+static const char *const actions[] = {"create", "restore",          "verify",          "prune",
+                                      "list",   BACKUP_SAVE_CONFIG, "restore with all"};
 
 /* JSON_TRUE stands for both flags. A number must be at least 1. */
 static const struct member {
@@ -32,14 +44,20 @@ static const struct member {
 } members[] = {
     {"action", JSON_STRING, ALL, .required = ALL},
     {"target", JSON_STRING, ALL, .required = ALL},
-    {"backup", JSON_STRING, ALL, .required = CREATE | RESTORE},
-    {"name", JSON_STRING, RESTORE, .required = RESTORE},
+    {"backup", JSON_STRING, ALL & ~RESTORE_ALL, .required = CREATE | RESTORE_ONE},
+    {"name", JSON_STRING, RESTORE_ONE, .required = RESTORE_ONE},
+    {"all", JSON_TRUE, RESTORE, .option = "all"},
+    {"latest", JSON_TRUE, RESTORE_ONE, .option = "latest"},
+    {"before", JSON_STRING, RESTORE, .option = "before"},
+    {"cluster", JSON_STRING, RESTORE_ALL, .option = "cluster"},
+    {"dry_run", JSON_TRUE, RESTORE_ALL, .option = "dry-run"},
+    {"class", JSON_STRING, RESTORE, .option = "class"},
     {"key_file", JSON_STRING, ALL, .option = "key-file"},
     {"keep", JSON_INTEGER, PRUNE, .option = "keep"},
     {"rate_bytes", JSON_INTEGER, ALL & ~LIST, .option = "rate", .unit = "B"},
     {"replicas", JSON_INTEGER, RESTORE, .option = "replicas"},
     {"part", JSON_STRING, VERIFY | PRUNE, .option = "part"},
-    {"schedule", JSON_STRING, RESTORE, .option = "schedule"},
+    {"schedule", JSON_STRING, RESTORE_ONE, .option = "schedule"},
     {"clients", JSON_ARRAY, RESTORE, .option = "clients"},
     {"erasure", JSON_STRING, RESTORE, .option = "erasure"},
     {"salvage", JSON_TRUE, CREATE | RESTORE, .option = "salvage"},
@@ -143,12 +161,42 @@ static int check_values(json_t *request, struct why *why)
     return clients ? client_list_add(list, clients, why) : 0;
 }
 
+/* Checks the members that choose the backups of a restore, and their disks. */
+static int check_choice(json_t *request, struct why *why)
+{
+    static const char *const names[] = {"cluster", "class"};
+    for (size_t i = 0; i < ARRAY_LEN(names); i++)
+        if (json_object_get(request, names[i]) &&
+            !parse_is_valid_name(json_text(request, names[i])))
+            return why_set(why, "the member %s is not valid; " NAME_RULE, names[i]);
+
+    const char *before = json_text_or(request, "before", NULL);
+    if (before && (!is_printable(before, NAME_MAX_BYTES) || parse_time(before, &(int64_t){0}) < 0))
+        return why_set(why, "the member before must be a time such as 2027-01-04T03:00:00Z");
+    if (before && !json_flag(request, "all") && !json_flag(request, "latest"))
+        return why_set(why, "the member before needs all or latest");
+    return 0;
+}
+
 int backup_request_check(json_t *request, struct why *why)
 {
-    for (unsigned i = 0; i < ARRAY_LEN(actions); i++)
-        if (json_text_is(request, "action", actions[i]))
-            return check_members(request, i, why) < 0 ? -1 : check_values(request, why);
+    const unsigned restore_all = ARRAY_LEN(actions) - 1;
+    for (unsigned i = 0; i < restore_all; i++) {
+        if (!json_text_is(request, "action", actions[i]))
+            continue;
+
+        bool restores_all = 1u << i == RESTORE_ONE && json_flag(request, "all");
+        if (check_members(request, restores_all ? restore_all : i, why) < 0)
+            return -1;
+        return check_choice(request, why) < 0 ? -1 : check_values(request, why);
+    }
     return why_set(why, "the action must be create, restore, verify, prune or list");
+}
+
+bool backup_request_writes(const json_t *request)
+{
+    return json_text_is(request, "action", "create") || json_text_is(request, "action", "prune") ||
+           json_text_is(request, "action", BACKUP_SAVE_CONFIG);
 }
 
 /* Appends an argument, unless it is "". */
@@ -188,7 +236,7 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
     *l = (struct launch){.arguments = {action, "--json", "--yes"},
                          .target = json_text(request, "target"),
                          .key_file = json_string_value(json_object_get(request, "key_file")),
-                         .writes = creates || strcmp(action, "prune") == 0,
+                         .writes = backup_request_writes(request),
                          .may_create = creates && !(flags & BACKUP_TARGET_EXISTS)};
 
     static_assert(ARRAY_LEN(members) <= ARRAY_LEN(c->options), "each member has a buffer");

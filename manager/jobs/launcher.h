@@ -6,7 +6,7 @@
 
 #include "base/util/why.h"
 
-#define LAUNCH_ARGUMENTS_MAX 20u
+#define LAUNCH_ARGUMENTS_MAX 24u
 
 struct child;
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes of backup jobs. Unlike those of jobs.c, they know the progress and the whole result.
- */
+ * The pause of these jobs has its routes here too. */
+#include "manager/catalog/settings_record.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 
@@ -46,9 +47,12 @@ static const struct managed_volume *find_volume(const struct manager *m, const c
 static bool check_new_name(struct api_request *rq, const char *name)
 {
     const char *other = backup_jobs_find_restore(jobs_of(rq), name);
-    bool exists = find_volume(rq->manager, name, strlen(name));
+    bool exists = *name && find_volume(rq->manager, name, strlen(name));
 
-    if (other)
+    if (other && !*name)
+        api_fail(rq, 409, "refused", "the backup job %s already restores volumes; wait for it",
+                 other);
+    else if (other)
         api_fail(rq, 409, "name_taken",
                  "the backup job %s already restores to %s; wait for it, or choose another name",
                  other, name);
@@ -103,13 +107,18 @@ void route_start_backup_job(struct api_request *rq)
     const char *name = json_text(rq->body, "name");
     struct why why;
 
-    if (backup_request_check(rq->body, &why) < 0)
+    if (json_text_is(rq->body, "action", BACKUP_SAVE_CONFIG))
+        api_fail(rq, 400, "invalid",
+                 "cannot start the backup job: only the leader has this action");
+    else if (backup_request_check(rq->body, &why) < 0)
         api_fail(rq, 400, "invalid", "cannot start the backup job: %s", why.text);
+    else if (backup_request_writes(rq->body) && backup_pause_is_on(rq->catalog))
+        api_fail(rq, 409, "refused", "cannot start the backup job: " BACKUPS_PAUSED_TEXT);
     else if (backup_jobs_count(jobs_of(rq), BACKUP_WAITING) >= BACKUP_JOBS_WAITING_MAX)
         api_fail(rq, 503, "unavailable",
                  "cannot start the backup job: %u jobs are already waiting; try again later",
                  BACKUP_JOBS_WAITING_MAX);
-    else if (!*name || check_new_name(rq, name))
+    else if (!json_text_is(rq->body, "action", "restore") || check_new_name(rq, name))
         start_job(rq);
 }
 
@@ -128,4 +137,43 @@ void route_cancel_backup_job(struct api_request *rq)
 
     backup_job_cancel(jobs_of(rq), job, BACKUP_STOP_REASON);
     api_reply_when_durable(rq, 200, backup_job_describe(job, true));
+}
+
+/* ---- the pause ---- */
+
+static json_t *describe_pause(const struct catalog *c)
+{
+    struct settings_record record = settings_record_get(c);
+    return json_pack("{sb ss}", "paused", record.backups_paused, "restore", record.paused_by);
+}
+
+void route_get_backup_pause(struct api_request *rq)
+{
+    api_reply(rq, 200, describe_pause(rq->catalog));
+}
+
+void route_pause_backups(struct api_request *rq)
+{
+    const char *restore;
+    if (!request_unpack(rq, "{ss}", "restore", &restore))
+        return;
+
+    if (strlen(restore) >= NAME_MAX_BYTES)
+        api_fail(rq, 400, "invalid", "the member restore must be shorter than %u bytes",
+                 NAME_MAX_BYTES);
+    else if (book_settings(rq->manager->book).level < BACKUP_PAUSE_LEVEL)
+        api_fail(rq, 409, "refused",
+                 "the restore of a cluster needs format level %u; install this version on all "
+                 "storage hosts, and " DO_UPGRADE,
+                 BACKUP_PAUSE_LEVEL);
+    else if (request_check_stored(rq, backup_pause_set(rq->catalog, true, restore)))
+        api_reply_when_durable(rq, 200, describe_pause(rq->catalog));
+}
+
+void route_resume_backups(struct api_request *rq)
+{
+    bool was_paused = backup_pause_is_on(rq->catalog);
+    rq->without_event = !was_paused;
+    if (!was_paused || request_check_stored(rq, backup_pause_set(rq->catalog, false, "")))
+        api_reply_when_durable(rq, 200, json_pack("{sb}", "changed", was_paused));
 }

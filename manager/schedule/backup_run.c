@@ -40,6 +40,9 @@ static void note_failure(struct scheduler *s, const struct backup_run *run, cons
 
 bool backup_run_may_start(const struct scheduler *s, const struct schedule *schedule)
 {
+    if (backup_pause_is_on(s->catalog))
+        return false;
+
     unsigned n = 0, n_active = 0, n_at_target = 0;
     for (const struct backup_run *r = s->backup_run; r < s->backup_run + BACKUP_RUNS_MAX; r++) {
         if (!r->job)

@@ -221,7 +221,7 @@ void expiry_continue(struct scheduler *s)
         continue_run(s, &settings);
 
     const json_t *next = scan(s, &settings);
-    if (next && !s->expiry_run.job) {
+    if (next && !s->expiry_run.job && !backup_pause_is_on(s->catalog)) {
         struct expiry e = expiry_decode(next);
         start_prune(s, &settings, &e);
     }

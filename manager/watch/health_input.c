@@ -9,6 +9,7 @@
 #include "manager/control/evidence.h"
 #include "manager/control/control.h"
 #include "manager/mirror/mirrors.h"
+#include "manager/jobs/backup_job.h"
 #include "manager/jobs/rollback.h"
 #include "manager/watch/watch.h"
 
@@ -91,6 +92,8 @@ static void describe(void *user, const struct inventory_group *g, json_t *volume
         json_put_flag(volume, "default_schedule", v->record.default_schedule);
         json_object_set_new(volume, "schedules", coverage_name_schedules(coverage_of(user), v));
     }
+    if (v && *v->record.restored_from)
+        json_put_text(volume, "restored_from", v->record.restored_from);
 }
 
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
@@ -193,6 +196,7 @@ void overview_take(struct manager *m, struct overview *overview)
     overview->in.host_reports = m->host_reports;
     overview->in.host_records = catalog_all(m->term.catalog, HOST_KIND);
     overview->in.late_hosts = late_hosts(m, true);
+    overview->in.backups_are_paused = backup_pause_is_on(m->term.catalog);
 
     overview->in.is_hidden = is_hidden;
     overview->in.facts_of = facts_of;

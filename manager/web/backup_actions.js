@@ -59,7 +59,7 @@ function encryptionField() {
 
 const encryptionOf = (values) => values.no_encryption && { no_encryption: true };
 
-async function startJob(body) {
+export async function startJob(body) {
     return (await request("POST", "/v1/backup-jobs", body)).body;
 }
 
@@ -124,7 +124,7 @@ export function restore(backup) {
                 NAME_HINT),
             restoredReplicasField(),
             templateField(templates),
-            clientsField({ placeholder: "The setting default-clients" }),
+            clientsField({ placeholder: "default-clients, or its own under its old name" }),
             choice("Space", "space", "limited", [
                 ["limited", "Only if it fits below the limit for new volumes"],
                 ["all", "Use all free space, even if other volumes then lack it"],
@@ -139,6 +139,37 @@ export function restore(backup) {
             });
             showBackups(backup.place);
             return `The restore to ${name} has begun.`;
+        },
+    });
+}
+
+/* The newest backup is chosen when the job runs, and the volume keeps its name by default. */
+export function restoreLatest(place) {
+    ask({
+        title: "Restore the newest backup of a volume",
+        confirm: "Restore",
+        body: () => [
+            field("Volume", { name: "backup" }, "Its name at the time of the backup."),
+            optionalField("Name of the new volume", { name: "name", placeholder: "The same name" },
+                "With the same name, it gets back its clients, limits and schedules."),
+        ],
+        async submit({ backup, name }) {
+            await startJob(
+                { action: "restore", latest: true, backup, name: name || backup, ...place });
+            return `The restore of ${backup} has begun.`;
+        },
+    });
+}
+
+export function resumeBackups() {
+    ask({
+        title: "Resume the backups",
+        confirm: "Resume",
+        body: () => h("p", "This cluster then writes to the targets of the original cluster. ",
+            h("strong", "Do not resume a cluster that you have restored only as a test.")),
+        async submit() {
+            await request("DELETE", "/v1/backup-pause");
+            return "The backups were resumed.";
         },
     });
 }

@@ -3,7 +3,9 @@
 import { get, path } from "./api.js";
 import { chooseTarget, deleteBackup, deleteSchedule, deleteTemplate } from "./backup_actions.js";
 import { followTemplate, knownPlaces, listBackups, restore } from "./backup_actions.js";
-import { setSchedule, setTemplate, verifyTarget } from "./backup_actions.js";
+import { restoreLatest, resumeBackups, setSchedule, setTemplate } from "./backup_actions.js";
+import { verifyTarget } from "./backup_actions.js";
+import { restoreCluster } from "./cluster_restore.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { JOB_COLUMNS, newestFirst } from "./jobs.js";
@@ -169,7 +171,9 @@ function scheduleBadge(state) {
     return state === "ok" ? badge("on schedule", "ok") : badge(state, "warning");
 }
 
-function jobTitle({ action: verb, backup, name: volume }) {
+function jobTitle({ action: verb, backup, name: volume, all, dry_run: isDry }) {
+    if (all)
+        return isDry ? "plan the restore of a cluster" : "restore a cluster";
     return verb === "restore" ? `restore to ${volume}`
         : `${verb === "create" ? "back up" : verb} ${backup ?? "all backups"}`;
 }
@@ -203,7 +207,9 @@ const TEMPLATE_COLUMNS = [
 function targetCard({ place, listing }) {
     const aside = listing && h("div.actions", h("code", place.target),
         action("Refresh", () => listing.refresh(), { kind: "small" }),
-        action("Verify", () => verifyTarget(place), { kind: "small" }));
+        action("Verify", () => verifyTarget(place), { kind: "small" }),
+        action("Restore newest", () => restoreLatest(place), { kind: "small" }),
+        action("Restore cluster", () => restoreCluster(place), { kind: "small" }));
     return card("In the target", aside, !listing
         ? empty("backup", "No target is open", "Open a target to restore one of its backups.")
         : show(listing, (all) => (all.length ? backupTable(all, place)
@@ -245,12 +251,22 @@ function watchJobs(opened) {
     }, 2000);
 }
 
+/* Returns the function that describes the pause, if there is one. */
+function watchPause() {
+    const pause = new Source(() => get("/v1/backup-pause"), 5000);
+    return () => pause.value?.paused && notice("warning",
+        h("p", "All backups and prunes are paused, because this cluster was restored."),
+        h("div.remedies", action("Resume backups", resumeBackups, { kind: "small" })));
+}
+
 export function openBackups() {
     const opened = {};
     const jobs = mayChange() && watchJobs(opened);
+    const describePause = watchPause();
     const describe = () => [
         protectionHeading("Backups", "The page of a volume starts its backups.",
             action("Open a target", () => chooseTarget(), { kind: "primary", symbol: "backup" })),
+        describePause(),
         jobs && listCard("Jobs", jobs, JOB_COLUMNS, (job) => job.id, "No job is running."),
         jobs && targetCard(opened),
         !jobs && h("section.card", empty("backup", "Only an operator can open a target",
@@ -262,9 +278,11 @@ export function openBackups() {
 export function openSchedules() {
     const schedules = new Source(() => get("/v1/schedules"), 5000);
     const templates = new Source(() => get("/v1/schedule-templates"), 5000);
+    const describePause = watchPause();
     const describe = () => [
         protectionHeading("Schedules",
             "A schedule takes snapshots, and can back them up. The page of a volume sets it."),
+        describePause(),
         listCard("Schedules of volumes", schedules, SCHEDULE_COLUMNS,
             (s) => `${s.volume_id} ${s.name}`, "No volume has a schedule."),
         listCard("Templates for new volumes", templates, TEMPLATE_COLUMNS, (t) => t.name,

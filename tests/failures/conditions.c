@@ -84,7 +84,7 @@ const struct expectation expectations[] = {
                             "x x x x x x x x x x x x x x x x"},
     /* No condition of a volume may prevent the commands that concern other things. */
     {"create create-coded orphan-delete reserve backup-job backup-job-cancel job-cancel site "
-     "site-set "
+     "site-set backup-pause backup-resume "
      "site-remove disk-class drain drain-cancel lost-cancel disk-remove host-remove maintenance "
      "host-report restart restart-end settings upgrade token token-revoke token-check join renew "
      "client client-remove user user-password user-delete log-in log-out create-scheduled "

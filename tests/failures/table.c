@@ -15,6 +15,7 @@
 #define REQUEST_ID "'request_id':'0123456789abcdef0123456789abcdef'"
 #define RESTORE \
     "POST /v1/backup-jobs {'action':'restore','target':'/b','backup':'a@b','name':'new'}"
+#define PAUSE "PUT /v1/backup-pause {'restore':'old'}"
 
 /* clang-format off */
 const struct volume_layout layouts[] = {
@@ -146,6 +147,10 @@ const struct command commands[] = {
         {"/v1/backup-jobs", "'restore'"}},
     {"backup-job-cancel", "DELETE /v1/backup-jobs/$id",
         {"/v1/backup-jobs", "!'running'"}, .before = {RESTORE}},
+    {"backup-pause", PAUSE,
+        {"/v1/backup-pause", "'paused':true"}},
+    {"backup-resume", "DELETE /v1/backup-pause",
+        {"/v1/backup-pause", "'paused':false"}, .before = {PAUSE}},
     {"job-cancel", "DELETE /v1/jobs/$id",
         {"/v1/jobs", "!'running'"}, .before = {RESTORE}},
 

@@ -117,6 +117,8 @@ set(rows
   "cluster/backup_hostile       nightly  -        -     40"
   "cluster/backup_intruder      nightly  -        -     20"
   "cluster/backup_places        nightly  -        -     20"
+  "cluster/restore_choices      nightly  -        -     60"
+  "cluster/restore_cluster      full     nightly  -     25"
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
   "cluster/snapshot_postgres    nightly  -        -     100"

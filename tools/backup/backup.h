@@ -48,6 +48,12 @@ struct restore_request {
     const char *erasure;
     bool force;           /* It may use all free space. */
     const char *template; /* The volume follows this template of schedules, unless it is NULL. */
+
+    /* For the restore of a cluster: the volume's entry in the saved configuration. The backup then
+     * decides nothing but the data. With NULL, a volume that keeps its name gets the safe ones
+     * among the properties of its backup. */
+    json_t *configured;
+    const char *origin; /* The `restored_from` of such a volume. */
 };
 
 /* Returns the size that the volume gets for so many bytes: whole blocks, or whole stripes. */

@@ -21,6 +21,8 @@
 #include "tools/backup/known_targets.h"
 #include "tools/backup/lock.h"
 #include "tools/backup/new_target.h"
+#include "tools/backup/properties.h"
+#include "tools/backup/saved_config.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/lib/admin/snapshot_use.h"
 #include "tools/lib/transfer/host_lock.h"
@@ -94,7 +96,10 @@ static int find_volume(struct creation *c, struct why *why)
         return why_set(
             why, "another volume has got the name %s since the backup was ordered; order it again",
             name);
-    return 0;
+
+    json_auto_t *properties = properties_record(c->cluster, json_array_get(list, 0), why);
+    manifest_take_properties(c->m, properties);
+    return properties ? 0 : -1;
 }
 
 static int find_snapshot(struct creation *c, const char *name_or_id, struct why *why)
@@ -747,6 +752,11 @@ static int back_up(struct creation *all, unsigned n, struct why *why)
         report_backup(c);
         digest_set_clear(&c->copy.needed);
     }
+
+    struct why failure;
+    if (saved_config_store(&all->repo, all->cluster, &failure) < 0)
+        warn(all, "the backup is complete, but the cluster's configuration was not saved: %s",
+             failure.text);
     return 0;
 }
 

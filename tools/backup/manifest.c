@@ -15,6 +15,7 @@
 #define SIZE_MAX_BYTES (GROUP_BLOCKS_MAX * BLOCK_SIZE)
 /* The limit for all members together, except for the three lists. */
 #define HEAD_MAX_BYTES ((size_t)256 << 10)
+#define PROPERTIES_MAX_BYTES ((size_t)16 << 10)
 
 /* Makes room for one more item in an array that only this function has grown. */
 static void *make_room(void *array, size_t n, size_t item_bytes)
@@ -27,6 +28,7 @@ void manifest_clear(struct manifest *m)
 {
     free(m->region);
     free(m->older);
+    free(m->properties);
     ranges_clear(&m->lost);
     *m = (struct manifest){0};
 }
@@ -36,6 +38,36 @@ void manifest_take_layout(struct manifest *m, json_t *json)
     json_int_t n = json_text_or(json, "erasure", NULL) ? 0 : json_number_or(json, "replicas", 0);
     m->is_coded = json_text_is(json, "erasure", ERASURE_NAME);
     m->n_replicas = n > 0 && n <= MEMBERS_MAX ? (unsigned)n : 0;
+}
+
+static bool is_printable(const char *text)
+{
+    while (*text >= ' ' && *text <= '~')
+        text++;
+    return !*text;
+}
+
+bool manifest_json_is_printable(json_t *value)
+{
+    const char *key;
+    json_t *inner;
+    size_t i;
+    json_object_foreach(value, key, inner)
+        if (!is_printable(key) || !manifest_json_is_printable(inner))
+            return false;
+    json_array_foreach(value, i, inner)
+        if (!manifest_json_is_printable(inner))
+            return false;
+    return !json_is_string(value) || is_printable(json_string_value(value));
+}
+
+/* A command may load very many manifests, and a text needs far less memory than parsed JSON. */
+void manifest_take_properties(struct manifest *m, json_t *properties)
+{
+    bool is_valid = json_is_object(properties) && manifest_json_is_printable(properties) &&
+                    json_dumpb(properties, NULL, 0, JSON_COMPACT) <= PROPERTIES_MAX_BYTES;
+    free(m->properties);
+    m->properties = is_valid ? json_dumps(properties, JSON_COMPACT) : NULL;
 }
 
 void manifest_add_older(struct manifest *m, const struct uuid *id)
@@ -74,13 +106,17 @@ struct blob manifest_encode(const struct manifest *m)
     if (json_object_set_new(json, "sector_size_bytes", json_integer((json_int_t)m->sector_bytes)))
         must_fail();
 
-    /* The recoveries, the class and the layout are optional members. */
+    /* The recoveries, the class, the layout and the properties are optional members. */
     if (m->recoveries)
         json_put_count(json, "recoveries", m->recoveries);
     if (m->disk_class[0] && json_object_set_new(json, "class", json_string(m->disk_class)))
         must_fail();
     if ((m->n_replicas && json_object_set_new(json, "replicas", json_integer(m->n_replicas))) ||
         (m->is_coded && json_object_set_new(json, "erasure", json_string(ERASURE_NAME))))
+        must_fail();
+
+    if (m->properties &&
+        json_object_set_new(json, "properties", json_loads(m->properties, 0, NULL)))
         must_fail();
 
     char *text = json_dumps(json, JSON_COMPACT);
@@ -190,6 +226,7 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
     m.recoveries = json_count(j, "recoveries");
     m.sector_bytes = (uint64_t)json_number_or(j, "sector_size_bytes", BLOCK_SIZE);
     manifest_take_layout(&m, j);
+    manifest_take_properties(&m, json_object_get(j, "properties"));
 
     bool ok = take_names(j, &m) && TEXT_IS_ASCII(m.created_at) && take_numbers(j, &m) &&
               lists_fit_size(&m);

@@ -29,6 +29,7 @@ struct manifest {
     char disk_class[NAME_MAX_BYTES]; /* The volume's, or "". */
     unsigned n_replicas;             /* The volume's, or 0 if it is coded or unknown. */
     bool is_coded;
+    char *properties;    /* NULL, or the text of an object for tools/backup/properties.h. */
     uint64_t data_bytes; /* The blocks that are not zero. */
     /* The regions that have data, in ascending order. */
     struct region_ref *region;
@@ -46,6 +47,11 @@ MUST_USE bool manifest_decode(const struct blob *b, struct manifest *ret);
 
 /* Takes the layout from a manifest or a VOLUME of the API. An unknown layout counts as none. */
 void manifest_take_layout(struct manifest *m, json_t *json);
+
+/* Keeps the properties, unless they are not an object, are too long or are not printable. */
+void manifest_take_properties(struct manifest *m, json_t *properties);
+/* Returns true if no key and no text in the value could control a terminal. */
+bool manifest_json_is_printable(json_t *value);
 
 void manifest_add_older(struct manifest *m, const struct uuid *id);
 bool manifest_has_older(const struct manifest *m, const struct uuid *id);

@@ -86,7 +86,8 @@ static int write_handover(const struct repo *repo, const struct backup *b, struc
     struct open_handover handover = {.version = QBD_VERSION,
                                      .keys = repo->keys,
                                      .lineage = b->lineage,
-                                     .had_config = repo->had_config};
+                                     .had_config = repo->had_config,
+                                     .is_paused = repo->is_paused};
     TEXT_SET(handover.target, repo->target->name);
     struct blob manifest = manifest_encode(&b->manifest);
 

@@ -16,7 +16,7 @@ struct open_handover {
     char target[PATH_MAX];
     struct seal_keys keys;
     struct tag lineage;
-    bool had_config;
+    bool had_config, is_paused;
 };
 
 #define OPEN_SOCKET_BYTES sizeof((struct sockaddr_un){0}.sun_path)

@@ -233,11 +233,10 @@ int repo_check_present(struct repo *r, struct why *why)
     return target_refuse_absent(r->target, why);
 }
 
-/* Reads, decrypts and checks a file, and tries twice before it reports damage. A file also counts
- * as damaged if the target refuses it while it serves another one, as after a bad sector. */
-static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
-                      const struct digest *name, size_t max_bytes, struct blob *ret,
-                      struct why *why)
+/* A file also counts as damaged if the target refuses it while it serves another one, as after a
+ * bad sector. */
+int repo_get_sealed(struct repo *r, const char *key, enum seal_kind kind, const struct digest *name,
+                    size_t max_bytes, struct blob *ret, struct why *why)
 {
     int err = -ENOENT;
     for (unsigned attempt = 0; attempt < 2 && repo_is_damage(err); attempt++) {
@@ -361,6 +360,11 @@ int repo_flag_object(const struct lineage *l, const struct digest *name, bool is
 {
     struct target *t = l->repo->target;
     struct repo_key key = repo_key(l, REPO_FLAGS, HEX(*name).s);
+    if (l->repo->is_paused) {
+        why_set(why, "the backups of this cluster are paused");
+        return -EROFS;
+    }
+
     if (!is_damaged)
         return t->ops->remove(t, key.s, why);
     int err = t->ops->put(t, key.s, &(struct blob){0}, PUT_REPLACE, why);
@@ -382,8 +386,8 @@ int repo_put_object(const struct lineage *l, const struct digest *name, const st
 int repo_check_object(const struct lineage *l, const struct digest *name, struct why *why)
 {
     struct blob content = {0};
-    int err =
-        get_sealed(l->repo, object_key(l, name).s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
+    int err = repo_get_sealed(l->repo, object_key(l, name).s, SEAL_OBJECT, name, PACK_BYTES,
+                              &content, why);
     free(content.p);
     return err;
 }
@@ -403,7 +407,7 @@ int repo_get_map(const struct lineage *l, const struct digest *name, uint32_t n_
 {
     struct repo_key key = object_key(l, name);
     struct blob content;
-    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
+    int err = repo_get_sealed(l->repo, key.s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
     if (err)
         return err;
 
@@ -417,7 +421,7 @@ int repo_get_pack(const struct lineage *l, const struct digest *name, uint32_t n
 {
     struct repo_key key = object_key(l, name);
     struct blob content;
-    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
+    int err = repo_get_sealed(l->repo, key.s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
     if (err)
         return err;
 
@@ -580,7 +584,7 @@ static int get_manifest_up_to(struct repo *r, const char *folder, const struct b
     struct repo_key key = backup_key(folder, b);
     struct manifest m;
     struct blob content;
-    int err = get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, max_bytes, &content, why);
+    int err = repo_get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, max_bytes, &content, why);
     if (err)
         return err;
 

@@ -24,6 +24,7 @@ struct repo {
     struct target *target;
     struct seal_keys keys;
     bool had_config; /* The configuration existed when the target was opened. */
+    bool is_paused;  /* The cluster of this host must not write to it, so no object is flagged. */
 };
 
 /* The part of a target that belongs to one volume of one cluster. Lineages share no files. */
@@ -78,6 +79,11 @@ static inline bool repo_is_unreadable(int err)
 {
     return repo_is_damage(err) || err == -TARGET_ARCHIVED;
 }
+
+/* Reads, decrypts and checks a file whose content has this name. The caller frees ret->p. */
+MUST_USE int repo_get_sealed(struct repo *r, const char *key, enum seal_kind kind,
+                             const struct digest *name, size_t max_bytes, struct blob *ret,
+                             struct why *why);
 
 struct tag repo_lineage(const struct repo *r, const char *cluster, const char *volume_id);
 /* Adds the lineages that have a file in the folder, which ends with a slash. */

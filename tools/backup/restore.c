@@ -26,6 +26,7 @@
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "tools/backup/lock.h"
+#include "tools/backup/properties.h"
 #include "tools/lib/transfer/footprint.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/lib/transfer/host_lock.h"
@@ -135,6 +136,9 @@ enum { LIKE_CLASS = 1, LIKE_LAYOUT = 2 };
 
 static unsigned inherited_properties(const struct restore_request *rq)
 {
+    if (rq->configured)
+        return 0;
+
     const struct manifest *m = &rq->backup->manifest;
     bool inherits_class = !rq->disk_class && m->disk_class[0];
     bool inherits_layout = !rq->n_replicas && !rq->erasure && (m->n_replicas || m->is_coded);
@@ -278,8 +282,9 @@ int restore_rename(struct restore *r, const char *name, struct why *why)
 {
     json_decref(r->volume);
     r->may_be_renamed = true;
-    r->volume =
-        call_when_unused(r, "PATCH", "", with_clients(r, json_pack("{s:s}", "name", name)), why);
+    json_t *body = json_pack("{s:s, s:s*}", "name", name, "restored_from",
+                             draft_has_name(name) ? NULL : r->rq->origin);
+    r->volume = call_when_unused(r, "PATCH", "", with_clients(r, body), why);
     return r->volume ? 0 : -1;
 }
 
@@ -302,6 +307,12 @@ static enum pass_result run_pass(struct restore *r, struct why *why)
         /* The token may be out of date, or the volume may have been unavailable. */
         return restore_update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
     }
+
+    /* A limit would have slowed the copy, and no client may find the volume without its list. */
+    properties_give_to_draft(r->cluster, r->draft.volume_id, r->rq->name, r->properties,
+                             r->warnings);
+    if (task_check(why) < 0)
+        return PASS_FAILED;
 
     /* With this checkpoint, a later run of a job can tell that the copy was complete, and under
      * which token. */
@@ -450,9 +461,14 @@ static int fill_draft(struct restore *r, struct why *why)
 static void read_job(struct restore *r)
 {
     const char *text = getenv("QBD_RESTORE_RUN");
-    if (text && sscanf(text, "%16s %63s", r->run, r->checkpoint) == 2)
-        snprintf(r->draft.volume_id, sizeof r->draft.volume_id, "%.*s",
-                 (int)strcspn(r->checkpoint, "-"), r->checkpoint);
+    if (!text || sscanf(text, "%16s %63s", r->run, r->checkpoint) != 2)
+        return;
+
+    /* In the restore of a cluster, the checkpoint may belong to any of its volumes. */
+    if (r->rq->configured)
+        r->checkpoint[0] = '\0';
+    snprintf(r->draft.volume_id, sizeof r->draft.volume_id, "%.*s",
+             (int)strcspn(r->checkpoint, "-"), r->checkpoint);
 }
 
 /* An earlier run of the job has renamed the volume. This succeeds if its checkpoint shows a
@@ -501,6 +517,9 @@ static int take_over(struct restore *r, struct why *why)
 uint64_t restore_size_bytes(const struct restore_request *rq, uint64_t bytes)
 {
     uint64_t unit = rq->erasure ? STRIPE_BLOCKS * BLOCK_SIZE : BLOCK_SIZE;
+
+    /* The volume may have grown since its backup. */
+    bytes = max_u64(bytes, json_count(rq->configured, "size_bytes"));
     return (bytes + unit - 1) / unit * unit;
 }
 
@@ -568,9 +587,14 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
     assert(backup_is_loaded(rq->backup));
     struct lineage lineage = {rq->repo, rq->backup->lineage};
     struct lock lock = {0};
+    json_auto_t *warnings = json_array();
+    json_auto_t *properties =
+        rq->configured ? json_incref(rq->configured) : properties_select_safe(c, rq, warnings);
     struct restore r = {
         .cluster = c,
         .rq = rq,
+        .properties = properties,
+        .warnings = warnings,
         .draft = {.cluster = c,
                   .writes = true,
                   .holds_name = true,
@@ -602,10 +626,17 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
         return -1;
     }
 
+    task_ignore_signal(true); /* The volume has its name, so it must get the rest too. */
+    properties_give_to_volume(c, r.draft.volume_id, rq->name, properties, warnings);
+    for (size_t i = 0; !rq->configured && i < json_array_size(warnings); i++)
+        fprintf(stderr, "qbd backup restore: warning: %s\n", json_text_at(warnings, i));
+
     /* A job of the manager shows only its result, so the warnings are a part of that. */
-    json_t *warnings = list_differences(rq, r.volume);
-    json_array_extend(warnings, json_object_get(r.volume, "warnings"));
-    json_object_set_new(r.volume, "warnings", warnings);
+    json_auto_t *differences = list_differences(rq, r.volume);
+    json_array_extend(warnings, differences);
+    if (!rq->configured) /* No client host has joined such a cluster yet. */
+        json_array_extend(warnings, json_object_get(r.volume, "warnings"));
+    json_object_set(r.volume, "warnings", warnings);
 
     *ret_volume = r.volume;
     *ret_lost = r.copy.lost;

@@ -16,6 +16,7 @@ struct restore {
     bool may_be_renamed;
     bool lacks_space; /* The last request to the manager has failed with no_space. */
     json_t *volume;
+    json_t *properties, *warnings; /* See properties.h. An import has neither. */
     /* Only for a job of the manager: */
     char run[17];
     char checkpoint[64]; /* The volume's id. After the copy, "-TOKEN" or "-salvaged" follows. */

@@ -43,7 +43,8 @@ static int take_handover(const struct open_handover *handover, size_t bytes, str
 
     repo = (struct repo){.target = repo_open_target(handover->target, why),
                          .keys = handover->keys,
-                         .had_config = handover->had_config};
+                         .had_config = handover->had_config,
+                         .is_paused = handover->is_paused};
 
     /* A target that has never answered gets little time, because its name may be wrong. This
      * request therefore lets the first read wait as long as the later ones. */

@@ -12,13 +12,14 @@
 #include "manager/schedule/default_schedule.h"
 #include "manager/space/admission.h"
 
+#define ORIGIN_MAX_BYTES 100u
 #define CODE_RULE                                                                  \
     "a volume cannot change between replicas and erasure coding; " DO_CLONE_LAYOUT \
     ", and flatten the clone"
 
 struct alteration {
     struct operation op;
-    const char *name;
+    const char *name, *restored_from;
     json_int_t size_bytes, replicas, sector_bytes;
     int shrink, restore;
     /* The class that a volume without one gets, so that a healed copy can return to it. */
@@ -329,6 +330,8 @@ static void reserve_name(struct alteration *a)
     const char *pending = v->record.new_name;
     struct volume_record record = v->record;
     record.new_name = a->name;
+    if (a->restored_from)
+        record.restored_from = a->restored_from;
 
     bool is_for_clone = !user && !a->op.rq->is_of_job && clone_reserves_name(v->manager, a->name);
     if ((user && user != v) || is_for_clone)
@@ -465,13 +468,30 @@ static bool check_proposal(struct alteration *a)
                           (struct proposal){.volume = v, .label = &label, .opts_out = opts_out});
 }
 
+/* A later restore may fill the volume from this backup, so only an operator may name it. */
+static bool check_origin(struct alteration *a)
+{
+    const struct api_request *rq = a->op.rq;
+    if (rq->role != API_OPERATOR || rq->is_elevated)
+        operation_fail(&a->op, 403, "forbidden", "only an operator may set restored_from");
+    else if (!a->name || strlen(a->restored_from) > ORIGIN_MAX_BYTES)
+        operation_fail(&a->op, 400, "invalid",
+                       "restored_from needs a new name, and has at most %u bytes",
+                       ORIGIN_MAX_BYTES);
+    else
+        return true;
+    return false;
+}
+
 static bool read_alteration(struct alteration *a)
 {
     struct api_request *rq = a->op.rq;
     if (!request_unpack_without_properties(
-            rq, PROPERTY_CHANGES, "{s?s s?I s?b s?o s?o s?b}", "name", &a->name, "size_bytes",
+            rq, PROPERTY_CHANGES, "{s?s s?I s?b s?o s?o s?b s?s}", "name", &a->name, "size_bytes",
             &a->size_bytes, "shrink", &a->shrink, "add_clients", &a->add_clients, "remove_clients",
-            &a->remove_clients, "restore", &a->restore))
+            &a->remove_clients, "restore", &a->restore, "restored_from", &a->restored_from))
+        return false;
+    if (a->restored_from && !check_origin(a))
         return false;
     if (a->name && !volumes_check_name(rq, a->name, /* may_be_draft */ true))
         return false;

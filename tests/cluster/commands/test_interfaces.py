@@ -43,6 +43,7 @@ NOT_PROVOKED = (
 )
 CHART_SCHEMA = SOURCE / "tools/packaging/helm/qbd-csi/values.schema.json"
 VOLUME = "/v1/volumes/{id}"
+LONG_AGO = "2001-01-01T00:00:00Z"
 LIMITS = {"iops_limit": 10**6, "bandwidth_limit_bytes": 1 << 30}
 
 
@@ -203,6 +204,8 @@ def use_backup_jobs(call, target):
             "replicas": 1,
             "clients": [],
         },
+        {"action": "restore", "backup": "db", "name": "x", "latest": True, "before": LONG_AGO},
+        {"action": "restore", "all": True, "dry_run": True, "cluster": "0", "class": "any"},
         {"action": "prune", "keep": 9, "part": "1/2"},
     ):
         call.arguments["job"] = call("POST", "/v1/backup-jobs", body | target)["id"]
@@ -211,6 +214,11 @@ def use_backup_jobs(call, target):
     call("DELETE", "/v1/jobs/{job}")
     report = {"snapshot": "s", "target": target["target"], "created_s": 1, "scheduled": False}
     call("PUT", VOLUME + "/last-backup", report)
+    call("PUT", "/v1/backup-pause", {"restore": "old"})
+    call("GET", "/v1/backup-pause")
+    call("GET", "/v1/config?identities=true")
+    call("POST", "/v1/config", {"version": 1, "backups_paused": True})
+    call("DELETE", "/v1/backup-pause")
 
 
 def use_draft(call):
@@ -218,6 +226,7 @@ def use_draft(call):
     draft = {"name": "incomplete-restore-01234567-new", "size_bytes": 1 << 20, "force": True}
     call.arguments["id"] = call("POST", "/v1/volumes", draft)["id"]
     call("PUT", VOLUME + "/reservation", {"data_bytes": 4096, "written_bytes": 0, "force": False})
+    call("PATCH", VOLUME, {"name": draft["name"], "restored_from": "old/1@0"})
     call("DELETE", VOLUME)
     call.arguments["id"] = earlier
 

@@ -72,6 +72,8 @@ ROUTES = [
     (OPERATORS | HYPERVISOR, "DELETE", "V/flatten V/rollback"),
     (OPERATORS, "GET POST", "users tokens clients backup-jobs config"),
     (OPERATORS, "GET DELETE", "backup-jobs/{}"),
+    (READERS, "GET", "backup-pause"),
+    (OPERATORS, "PUT DELETE", "backup-pause"),
     (OPERATORS, "DELETE", "jobs/{}"),
     (OPERATORS, "GET", "jobs"),
     (OPERATORS, "POST", "catalog upgrade token-check"),

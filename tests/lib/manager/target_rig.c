@@ -106,7 +106,10 @@ static struct child *start_child(struct launcher *self, const struct launch *l, 
         return c;
     }
 
-    json_auto_t *result = has_verb(l, "create") ? create(l) : prune(l);
+    bool saves = has_verb(l, "save-config");
+    bucket.n_saves += saves;
+
+    json_auto_t *result = saves ? json_object() : has_verb(l, "create") ? create(l) : prune(l);
     json_dumpb(result, c->output[CHILD_STDOUT], sizeof c->output[0] - 1, 0);
     c->state = CHILD_SUCCEEDED;
     return c;

@@ -8,6 +8,7 @@
 extern struct target_rig {
     /* "CLUSTER/VOLUME_ID@SNAPSHOT" for each backup, oldest first. */
     json_t *backups;
+    unsigned n_saves;         /* The commands that have saved the configuration. */
     const char *failing_verb; /* Commands with this verb fail. */
     const char
         *hanging_verb; /* Those with this one do nothing, and end only if they are stopped. */

@@ -16,7 +16,7 @@
 #include "tools/backup/lock.h"
 #include "tools/lib/transfer/s3_xml.h"
 #include "tools/lib/transfer/task.h"
-#include "tools/backup/prune.h"
+#include "tools/backup/upkeep/prune.h"
 
 #define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})
 

@@ -9,7 +9,7 @@
 #include "tests/lib/tools/backup_world.h"
 #include "tools/lib/admin/cluster.h"
 #include "tools/backup/lock.h"
-#include "tools/backup/damage_scan.h"
+#include "tools/backup/upkeep/damage_scan.h"
 
 #define KEEP 2u
 #define REQUIRE(condition) require(condition, #condition, __LINE__)

@@ -3,11 +3,14 @@
 #include <fnmatch.h>
 #include <stdlib.h>
 
+#include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/backup/known_targets.h"
-#include "tools/backup/prune.h"
+#include "tools/backup/upkeep/prune.h"
+
+#define PAUSE_ANSWER_MS 3000u
 
 /* The pattern is the id of a backup, or [CLUSTER/]VOLUME[@SNAPSHOT]. NULL matches every backup. */
 static bool matches(const struct backup *b, const char *pattern)
@@ -123,6 +126,24 @@ static int open_repo(struct invocation *in, struct repo *r)
     return was_replaced ? -EKEYREJECTED : 0;
 }
 
+/* A rescue must not wait for a cluster that is down, so only an answer counts. */
+void choice_obey_pause(struct invocation *in, struct choice *c)
+{
+    struct why ignored;
+    if (backup_is_scheduled())
+        return;
+    if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &ignored) < 0)
+        return;
+
+    struct api_client *api = &in->cluster.api;
+    unsigned wait_ms = api->wait_ms, answer_ms = api->answer_ms;
+    api->wait_ms = 0;
+    api->answer_ms = PAUSE_ANSWER_MS;
+    c->repo.is_paused = backup_find_pause(in) > 0;
+    api->wait_ms = wait_ms;
+    api->answer_ms = answer_ms;
+}
+
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c))
 {
     struct choice c = {.verification.parts = parts_option(in)};
@@ -144,6 +165,18 @@ int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct c
 unsigned backup_keep_option(struct invocation *in)
 {
     return (unsigned)options_number("keep", in->option[VERB_KEEP], 0, 999999999);
+}
+
+int64_t backup_before_option(const struct invocation *in)
+{
+    const char *text = in->option[VERB_BEFORE];
+    int64_t before_s = INT64_MAX;
+
+    /* parse_time() would ignore an offset behind a fraction of a second. */
+    if (text && (parse_time(text, &before_s) < 0 || before_s <= 0 || text[strlen(text) - 1] != 'Z'))
+        options_fail("--before needs a time in UTC, such as 2027-01-04T03:00:00Z, not \"%s\"",
+                     text);
+    return before_s;
 }
 
 int choice_find_damage(struct invocation *in, struct choice *c, const struct tags *lineages)
@@ -225,7 +258,9 @@ const struct backup *choice_only_backup(struct invocation *in, const struct choi
                 &in->why,
                 "%zu backups match %s; name one by the id %sthat qbd backup list --wide shows%s",
                 c->n_chosen, in->argument[1], strchr(in->argument[1], '@') ? "" : "or the name ",
-                verb_takes(in->verb, VERB_KEEP) ? ", or add --keep N" : "");
+                verb_takes(in->verb, VERB_KEEP)     ? ", or add --keep N"
+                : verb_takes(in->verb, VERB_LATEST) ? ", or add --latest"
+                                                    : "");
             return NULL;
         }
 

@@ -37,19 +37,29 @@ int command_backup(int argc, char **argv)
          "--keep counts the matching backups of each volume. "
          "Without it, PATTERN names one backup to delete. --force also frees the data of a volume "
          "whose manifests have all disappeared."},
-        {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup",
-         verb_restore_backup, .run_list = verb_restore_backup,
-         .options = {COPYING, VERB_SALVAGE, VERB_FORCE}, .property_trait = PROPERTY_AT_RESTORE,
+        {"restore", "TARGET [VOLUME@NAME] [NEW]",
+         "Restore a backup as the volume NEW, or a cluster", verb_restore_backup,
+         .run_list = verb_restore_backup,
+         .options = {COPYING, VERB_SALVAGE, VERB_FORCE, VERB_LATEST, VERB_ALL_VOLUMES, VERB_BEFORE,
+                     VERB_CLUSTER, VERB_DRY_RUN, VERB_YES},
+         .property_trait = PROPERTY_AT_RESTORE,
          .details =
              TARGET_HELP "The id of a backup may take the place of NAME or VOLUME@NAME. "
                          "Lists restore the backups of one instant, as in db,wal@monday db2,wal2. "
-                         "With --force, the volume may use all free space of the disks."},
+                         "With --latest, leave out @NAME. A volume that keeps its name gets back "
+                         "its clients, limits and schedules. "
+                         "With --force, the volume may use all free space of the disks.\n\n"
+                         "With --all, give only TARGET. The command fills an empty cluster with "
+                         "the saved configuration and the newest backup of each volume. "
+                         "That cluster writes to no target until qbd schedule resume --all."},
         {"open", "TARGET VOLUME[@BACKUP]", "Serve a backup over NBD, without restoring it",
          verb_open_backup, .options = {COMMON},
          .details = TARGET_HELP
          "Without @BACKUP, the command opens the newest backup of the volume. It needs no cluster. "
          "It prints the URI of a private unix socket, and runs until it is stopped. Writes go to a "
          "temporary file in $TMPDIR or /var/tmp, and never change the backup."},
+        {"save-config", "TARGET", "Store the cluster's configuration", verb_save_config,
+         .options = {COMMON}, .is_hidden = true},
     };
 
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);

@@ -5,7 +5,8 @@
 #define QBD_TOOLS_QBD_BACKUP_COMMAND_INTERNAL_H
 
 #include "tools/backup/backup.h"
-#include "tools/backup/damage_scan.h"
+#include "tools/backup/cluster/cluster_plan.h"
+#include "tools/backup/upkeep/damage_scan.h"
 #include "tools/qbd/manage/verb.h"
 
 /* The state of a verb whose first argument is the target, and whose second one chooses backups. */
@@ -25,6 +26,8 @@ void backup_begin_task(struct invocation *in);
 int backup_open_cluster(struct invocation *in);
 /* Returns true if a manager runs this command with the settings of a schedule. */
 bool backup_is_scheduled(void);
+/* Returns 1 and says so in in->why if the open cluster must not write to targets, and else 0. */
+int backup_find_pause(struct invocation *in);
 /* The invocation releases the value. */
 json_t *invocation_keep(struct invocation *in, json_t *value);
 const char *backup_plural(size_t n);
@@ -43,6 +46,8 @@ void choice_make(struct choice *c, const char *pattern);
 bool choice_find_named_lineage(const struct choice *c, const char *pattern, struct tag *ret);
 /* Opens the target, chooses the backups that match the pattern, and calls `act` with them. */
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c));
+/* Sets c->repo.is_paused, with the reason in in->why, if this host's cluster is paused. */
+void choice_obey_pause(struct invocation *in, struct choice *c);
 unsigned backup_keep_option(struct invocation *in);
 /* Sets `damage` in the chosen backups of these lineages. */
 int choice_find_damage(struct invocation *in, struct choice *c, const struct tags *lineages);
@@ -54,9 +59,18 @@ int choice_fail_empty(struct invocation *in, const struct choice *c);
 void choice_warn_if_empty(const struct invocation *in, const struct choice *c);
 /* Two backups of the same snapshot count as one. Returns NULL if there is not exactly one. */
 const struct backup *choice_only_backup(struct invocation *in, const struct choice *c);
+/* Returns the time of the option --before, or INT64_MAX. It exits if that is not valid. */
+int64_t backup_before_option(const struct invocation *in);
 /* A pattern must not hide a backup that might match it if it could be read. */
 bool backup_is_shown(const struct backup *b);
 json_t *choice_describe(const struct choice *c);
+
+/* ---- cluster_report.c ---- */
+
+/* Returns the result of qbd backup restore --all, which the invocation owns. */
+json_t *cluster_report_make(struct invocation *in, const struct cluster_plan *p, json_t *needs);
+/* Prints what such a restore is going to do, and what it needs. */
+void cluster_report_print_plan(json_t *report);
 
 /* ---- verb_*.c ---- */
 
@@ -65,6 +79,8 @@ int verb_list_backups(struct invocation *in);
 int verb_verify_backups(struct invocation *in);
 int verb_prune_backups(struct invocation *in);
 int verb_restore_backup(struct invocation *in);
+int verb_restore_cluster(struct invocation *in);
+int verb_save_config(struct invocation *in);
 int verb_open_backup(struct invocation *in);
 
 #endif

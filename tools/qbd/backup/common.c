@@ -2,6 +2,7 @@
 /* The steps and the descriptions that all verbs of qbd backup use. */
 #include <stdlib.h>
 
+#include "base/api/remedy.h"
 #include "base/util/text.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
@@ -29,6 +30,21 @@ int backup_open_cluster(struct invocation *in)
 bool backup_is_scheduled(void)
 {
     return getenv("QBD_BACKUP_SCHEDULED");
+}
+
+int backup_find_pause(struct invocation *in)
+{
+    /* The manager starts no such command during the pause. */
+    if (backup_is_scheduled())
+        return 0;
+
+    /* A leader of version 0.4 lacks the route, and cannot be paused. */
+    json_auto_t *pause = cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/backup-pause");
+    if (!pause)
+        return strcmp(in->cluster.api.code, "not_found") == 0 ? 0 : -1;
+
+    in->why = remedy_as_commands(BACKUPS_PAUSED_TEXT);
+    return json_flag(pause, "paused");
 }
 
 json_t *invocation_keep(struct invocation *in, json_t *value)

@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd backup create. */
+/* The command qbd backup create, and its step that saves the configuration. */
 #include <stdlib.h>
 
+#include "base/util/uuid.h"
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/backup/known_targets.h"
+#include "tools/backup/saved_config.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/volume_list.h"
 
@@ -62,9 +64,11 @@ int verb_create_backup(struct invocation *in)
 
     known_targets_load_credentials(in->argument[1]);
     backup_begin_task(in);
-    int err = backup_open_cluster(in) < 0
-                  ? -1
-                  : backup_create(&in->cluster, rq, result, list.n, &in->why);
+    if (backup_open_cluster(in) < 0)
+        return -1;
+    if (backup_find_pause(in) != 0)
+        return why_append(&in->why, "nothing was changed");
+    int err = backup_create(&in->cluster, rq, result, list.n, &in->why);
 
     /* Printing a salvaged backup overwrites in->why, so the reason of a failure is saved first. */
     struct why failure = in->why;
@@ -87,4 +91,31 @@ int verb_create_backup(struct invocation *in)
         return err;
     in->why = failure;
     return volume_list_fail(in, &list, n_done);
+}
+
+/* The leader runs this verb after a change. It has no creator, because only a backup may begin a
+ * target. */
+int verb_save_config(struct invocation *in)
+{
+    known_targets_load_credentials(in->argument[0]);
+    backup_begin_task(in);
+    if (backup_open_cluster(in) < 0 || backup_find_pause(in) != 0)
+        return -1;
+
+    struct repo repo;
+    char cluster[37];
+    int err = repo_open(&repo, in->argument[0], in->option[VERB_KEY_FILE], NULL, &in->why);
+    if (!err) {
+        struct tag own =
+            saved_config_tag(&repo, uuid_format(book_cluster(in->cluster.book), cluster));
+
+        /* Credentials that cannot delete are enough for backups, and leave that to a prune. */
+        (void)!saved_config_expire(&repo, &own, &(struct why){0});
+        err = saved_config_store(&repo, &in->cluster, &in->why);
+    }
+
+    repo_close(&repo);
+    return err ? -1
+               : output_result(in, invocation_keep(in, json_object()),
+                               "%s has the present configuration", in->argument[0]);
 }

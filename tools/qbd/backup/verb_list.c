@@ -153,6 +153,8 @@ static int verify_chosen(struct invocation *in, struct choice *c)
     if (in->argument[1] && c->n_chosen == 0)
         return choice_fail_empty(in, c);
 
+    choice_obey_pause(in, c);
+
     /* Without --part, all packs are read. */
     if (!in->option[VERB_PART])
         c->verification.parts = (struct parts){1, 1, 1};

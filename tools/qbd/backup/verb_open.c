@@ -75,6 +75,7 @@ static int open_chosen(struct invocation *in, struct choice *c)
     if (!backup_is_loaded(b))
         return why_set(&in->why, "%s; choose another backup", b->damage);
 
+    choice_obey_pause(in, c);
     struct open_backup opened;
     int err = open_backup_start(&opened, &c->repo, b, &in->why);
     if (!err) {

@@ -5,7 +5,8 @@
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/backup/lock.h"
-#include "tools/backup/prune.h"
+#include "tools/backup/upkeep/prune.h"
+#include "tools/backup/saved_config.h"
 #include "tools/qbd/manage/output.h"
 
 #define ALL_OBJECTS_MAX (2 * REPO_OBJECTS_MAX) /* Of all lineages together. */
@@ -143,6 +144,27 @@ static enum gc_result collect_garbage(struct invocation *in, struct choice *c,
     return worst;
 }
 
+/* A pattern concerns the clusters of the backups that it has deleted. */
+static void expire_configurations(struct invocation *in, struct choice *c)
+{
+    struct tags clusters = {0};
+    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
+        struct tag tag = saved_config_tag(&c->repo, b->manifest.cluster);
+        if (b->is_deleted)
+            tags_add(&clusters, &tag);
+    }
+
+    struct why why;
+    int err = in->argument[1] ? 0 : saved_config_expire(&c->repo, NULL, &why);
+    for (size_t i = 0; !err && in->argument[1] && i < clusters.n; i++)
+        err = saved_config_expire(&c->repo, &clusters.tag[i], &why);
+    free(clusters.tag);
+
+    if (err)
+        fprintf(stderr, "%s: warning: old configurations are left for a later prune: %s\n",
+                in->name, why.text);
+}
+
 static json_t *describe_kept(const struct choice *c)
 {
     json_t *damaged = json_array();
@@ -220,6 +242,10 @@ static int prune_chosen(struct invocation *in, struct choice *c)
 {
     json_t *deleted = invocation_keep(in, json_array());
 
+    choice_obey_pause(in, c);
+    if (c->repo.is_paused)
+        return why_append(&in->why, "nothing was deleted");
+
     /* The whole ids of a cluster and a volume also name a volume whose first backup has failed. */
     struct tag named;
     if (choice_find_named_lineage(c, in->argument[1], &named))
@@ -243,6 +269,8 @@ static int prune_chosen(struct invocation *in, struct choice *c)
 
     if (check_kept(in, c) < 0 || delete_expired(in, c, deleted) < 0)
         return -1;
+
+    expire_configurations(in, c);
     return collect_and_report(in, c, deleted);
 }
 

@@ -1,13 +1,52 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup restore. */
+#include "base/util/text.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/volume_list.h"
 
+/* A volume that was deleted and created again has the backups of both under its name. A manifest
+ * that cannot be read is returned too, because an older backup must not pass for the newest. */
+static const struct backup *find_latest(struct invocation *in, const struct choice *c)
+{
+    int64_t before_s = backup_before_option(in);
+    const struct backup *latest = NULL, *named = NULL;
+
+    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
+        if (!backup_is_loaded(b)) {
+            if (tags_have(&c->lineages, &b->lineage) && (int64_t)(b->sequence / 1000) < before_s)
+                latest = b;
+            continue;
+        }
+        if (!b->is_chosen || !backup_is_before(b, before_s))
+            continue;
+
+        bool is_other_volume = named && !tag_equal(&named->lineage, &b->lineage) &&
+                               strcmp(named->manifest.volume, b->manifest.volume) != 0;
+        if (is_other_volume) {
+            why_set(&in->why, "%s matches the backups of several volumes, such as %s and %s",
+                    in->argument[1], named->manifest.volume, b->manifest.volume);
+            return NULL;
+        }
+        latest = named = b;
+    }
+
+    if (!latest && c->n_chosen > 0)
+        why_set(&in->why, "%s has no backup of %s from before %s", in->argument[0], in->argument[1],
+                in->option[VERB_BEFORE]);
+    else if (!latest)
+        choice_fail_empty(in, c);
+    return latest;
+}
+
 static const struct backup *find_restorable(struct invocation *in, const struct choice *c)
 {
-    const struct backup *b = choice_check_one_cluster(in, c) < 0 ? NULL : choice_only_backup(in, c);
+    if (choice_check_one_cluster(in, c) < 0)
+        return NULL;
+
+    const struct backup *b =
+        in->option[VERB_LATEST] ? find_latest(in, c) : choice_only_backup(in, c);
     if (b && !backup_is_loaded(b))
         why_set(&in->why, "%s; choose another backup; nothing was restored", b->damage);
     else if (b && b->damage && !in->option[VERB_SALVAGE])
@@ -40,6 +79,7 @@ static int restore_as(struct invocation *in, struct choice *c, const struct back
     struct restore_request rq = request_of(in, c, b, name);
     struct ranges lost;
     json_t *volume;
+    choice_obey_pause(in, c);
     if (backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
         return -1;
 
@@ -62,15 +102,54 @@ static int restore_chosen(struct invocation *in, struct choice *c)
     return !b || backup_open_cluster(in) < 0 ? -1 : restore_as(in, c, b, in->argument[2]);
 }
 
+static bool all_have_instant(const struct choice *c, const struct volume_list *list,
+                             const struct uuid *id)
+{
+    unsigned n = 0;
+    for (bool has_next = true; has_next && n < list->n; n += has_next) {
+        has_next = false;
+        for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++)
+            has_next |= uuid_equal(&b->id, id) && strcmp(b->manifest.volume, list->name[n]) == 0;
+    }
+    return n == list->n;
+}
+
+/* Sets the snapshot of the list to the id of the newest instant that all its volumes have. */
+static int choose_latest_instant(struct invocation *in, struct choice *c, struct volume_list *list)
+{
+    in->argument[1] = json_string_value(invocation_keep(in, json_string(list->name[0])));
+    choice_make(c, in->argument[1]);
+    if (choice_check_one_cluster(in, c) < 0)
+        return -1;
+
+    for (size_t i = c->list.n; i-- > 0;) {
+        const struct backup *b = &c->list.backup[i];
+        if (b->is_chosen && backup_is_before(b, backup_before_option(in)) &&
+            all_have_instant(c, list, &b->id)) {
+            TEXT_SET(list->snapshot, HEX(b->id).s);
+            return 0;
+        }
+    }
+    return why_set(&in->why,
+                   "%s has no backups of %s that were taken together; restore each with a command "
+                   "of its own",
+                   in->argument[0], volume_list_text(list, 0).s);
+}
+
 /* Restores a list of volumes. A refusal must not leave a part of the list behind, so all backups,
  * all new names and the space are checked before the first volume is created (rule G5). */
 static int restore_listed(struct invocation *in, struct choice *c)
 {
-    struct volume_list list = volume_list_argument(in, in->argument[1], LIST_WITH_SNAPSHOT);
+    struct volume_list list = volume_list_argument(
+        in, in->argument[1], in->option[VERB_LATEST] ? LIST_WITHOUT_SNAPSHOT : LIST_WITH_SNAPSHOT);
     struct volume_list names = volume_list_new_names(in, in->argument[2], &list);
     const struct backup *b[SNAPSHOT_VOLUMES_MAX];
     if (backup_open_cluster(in) < 0)
         return -1;
+
+    if (in->option[VERB_LATEST] && choose_latest_instant(in, c, &list) < 0)
+        return -1;
+    in->option[VERB_LATEST] = NULL; /* The list has its snapshot now. */
 
     for (unsigned i = 0; i < list.n; i++) {
         in->argument[1] = json_string_value(
@@ -114,5 +193,19 @@ static int restore_listed(struct invocation *in, struct choice *c)
 
 int verb_restore_backup(struct invocation *in)
 {
+    backup_before_option(in); /* It exits if the value is invalid. */
+    if (in->option[VERB_ALL_VOLUMES])
+        return verb_restore_cluster(in);
+
+    if (!in->argument[2])
+        options_fail("an argument is missing; expected %s TARGET VOLUME@NAME NEW, or TARGET --all",
+                     in->name);
+    if (in->option[VERB_CLUSTER] || in->option[VERB_DRY_RUN])
+        options_fail("--cluster and --dry-run need --all");
+    if (in->option[VERB_BEFORE] && !in->option[VERB_LATEST])
+        options_fail("--before needs --latest or --all");
+
+    if (!in->results)
+        verb_name(in, in->argument[2]);
     return choice_run(in, in->results ? restore_listed : restore_chosen);
 }

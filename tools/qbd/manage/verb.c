@@ -62,6 +62,14 @@ static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_DEFERRED] = {"deferred",
                        .help = "If clones need it, hide it now and free it with the last clone"},
     [VERB_ALL] = {"all", .help = "Also list the trash, and deleted volumes that clones need"},
+    [VERB_ALL_SCHEDULES] = {"all", .help = "Resume the backups of all schedules"},
+    [VERB_ALL_VOLUMES] = {"all", .help = "Restore a whole cluster: its configuration and volumes"},
+    [VERB_LATEST] = {"latest", .help = "Restore the newest backup of the volume"},
+    [VERB_BEFORE] = {"before", "TIME",
+                     .help = "With --all or --latest, ignore all from TIME on, such as "
+                             "2027-01-04T03:00:00Z"},
+    [VERB_CLUSTER] = {"cluster", "ID",
+                      .help = "With --all, restore the cluster whose id begins with ID"},
     [VERB_ROLE] = {"role", "ROLE", .help = "storage (default), client, viewer, operator or site",
                    .choices = "storage|client|viewer|operator|site"},
     [VERB_LIFE] = {"life", "TIME", .help = "Let the token expire after TIME",
@@ -169,10 +177,12 @@ const char *verb_name(struct invocation *in, const char *text)
 /* Returns true if an argument for a VOLUME is a list, and the verb accepts lists. */
 static bool has_list(const struct invocation *in)
 {
-    for (unsigned i = 0; in->verb->run_list && in->argument[i]; i++)
-        if (strncmp(word_at(in->verb->arguments, i), "VOLUME", strlen("VOLUME")) == 0 &&
+    for (unsigned i = 0; in->verb->run_list && in->argument[i]; i++) {
+        const char *kind = word_at(in->verb->arguments, i);
+        if (strncmp(kind + (*kind == '['), "VOLUME", strlen("VOLUME")) == 0 &&
             strchr(in->argument[i], ','))
             return true;
+    }
     return false;
 }
 

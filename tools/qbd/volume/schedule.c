@@ -279,6 +279,18 @@ static int delete_schedule(struct invocation *in)
         name, in->argument[0]);
 }
 
+static int resume_schedules(struct invocation *in)
+{
+    if (!in->option[VERB_ALL_SCHEDULES])
+        options_fail("add --all, because the pause covers all schedules");
+
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/backup-pause");
+    return output_result(in, reply, "%s",
+                         json_flag(reply, "changed")
+                             ? "resumed the backups; this cluster writes to its targets again"
+                             : "the backups are not paused; nothing was changed");
+}
+
 int command_schedule(int argc, char **argv)
 {
     static const struct verb verbs[] = {
@@ -301,6 +313,10 @@ int command_schedule(int argc, char **argv)
          .options = {VERB_JSON, VERB_WIDE, VERB_TEMPLATES}},
         {"delete", "[VOLUME]", "End a schedule, and keep its snapshots and backups",
          delete_schedule, .options = {VERB_JSON, VERB_SCHEDULE, VERB_YES, VERB_TEMPLATE}},
+        {"resume", "", "End the pause of the backups after the restore of a cluster",
+         resume_schedules, .options = {VERB_JSON, VERB_ALL_SCHEDULES},
+         .details = "After qbd backup restore --all, the cluster writes to no target. Do not "
+                    "resume a cluster that you have restored only as a test."},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

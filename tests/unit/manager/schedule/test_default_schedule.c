@@ -248,6 +248,44 @@ TEST(the_backups_of_a_destroyed_volume_expire_one_by_one_under_any_leader)
     assert_int_equal(json_object_size(catalog_all(catalog(), EXPIRY_KIND)), 0);
 }
 
+TEST(the_pause_holds_back_backups_expiry_and_saves_under_any_leader)
+{
+    uint64_t id = create("claim");
+    set_default();
+    pass_s(4 * EVERY_S + 5);
+    ask("PUT /v1/backup-pause {'restore':'old'}");
+    pass_s(1);
+    json_auto_t *before = json_deep_copy(bucket.backups);
+    unsigned n_saves = bucket.n_saves;
+
+    destroy(id);
+    pass_s(3 * EVERY_S);
+    change_leader();
+    pass_s(3 * EVERY_S);
+    assert_true(json_equal(bucket.backups, before));
+    assert_int_equal(bucket.n_saves, n_saves);
+
+    ask("DELETE /v1/backup-pause");
+    pass_s(2 * EVERY_S);
+    assert_int_equal(target_count_backups(id), 0);
+    assert_false(json_equal(json_array_get(bucket.backups, 2), json_array_get(before, 2)));
+    assert_int_equal(bucket.n_saves, n_saves + 1);
+}
+
+TEST(the_configuration_is_saved_after_a_change_and_again_after_a_failure)
+{
+    set_default();
+    pass_s(5 * EVERY_S);
+    assert_int_equal(bucket.n_saves, 1);
+
+    bucket.failing_verb = "save-config";
+    ask("PATCH /v1/settings {'heal-after':'5m'}");
+    pass_s(30);
+    bucket.failing_verb = NULL;
+    pass_s(5 * EVERY_S);
+    assert_int_equal(bucket.n_saves, 2);
+}
+
 TEST(the_backups_stay_in_the_trash_and_the_newest_outlasts_it)
 {
     set_default();

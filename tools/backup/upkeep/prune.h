@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Decides which backups retention deletes, and removes the objects that no backup needs
  * (docs/internals/backup-format.md#pruning). */
-#ifndef QBD_TOOLS_BACKUP_PRUNE_H
-#define QBD_TOOLS_BACKUP_PRUNE_H
+#ifndef QBD_TOOLS_BACKUP_UPKEEP_PRUNE_H
+#define QBD_TOOLS_BACKUP_UPKEEP_PRUNE_H
 
-#include "tools/backup/damage_scan.h"
+#include "tools/backup/upkeep/damage_scan.h"
 
 /* Among the chosen backups of each volume, retention keeps the newest n_kept, and also the newest
  * n_kept without damage. A backup of a list stays until all volumes of that list have n_kept newer

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See damage_scan.h. */
-#include "tools/backup/damage_scan.h"
+#include "tools/backup/upkeep/damage_scan.h"
 
 #include <stdlib.h>
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See prune.h. */
-#include "tools/backup/prune.h"
+#include "tools/backup/upkeep/prune.h"
 
 #include <stdlib.h>
 

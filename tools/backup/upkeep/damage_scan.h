@@ -2,8 +2,8 @@
 /* Walks from the backups of one lineage to their objects, and sets `damage` in the backups that
  * need a bad object. The functions return 0, or -1 with the reason in `why`. Damage is no failure.
  */
-#ifndef QBD_TOOLS_BACKUP_DAMAGE_SCAN_H
-#define QBD_TOOLS_BACKUP_DAMAGE_SCAN_H
+#ifndef QBD_TOOLS_BACKUP_UPKEEP_DAMAGE_SCAN_H
+#define QBD_TOOLS_BACKUP_UPKEEP_DAMAGE_SCAN_H
 
 #include "tools/backup/repo.h"
 

@@ -1,0 +1,60 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A small cluster is lost, and one command brings it back from a directory.
+
+test_restore_cluster_s3.py does that with 50 volumes, and test_restore_choices.py has the details.
+"""
+import lost_cluster as lost
+from hosts import refused
+from qbdtest import main, require, say, wait_until
+
+
+def scenario(t):
+    target, key = t.path("backups"), lost.write_key(t)
+    old, new = lost.start_empty(t, "old"), lost.start_empty(t, "new", "--managers", 2)
+    old.create("a", "8M", "--clients", f"app,{lost.LOCAL}", "--iops-limit", 5000)
+    old.create("b", "8M", "--erasure", "2+1")
+    old.create("c", "8M", "--replicas", 1, "--sector-size", 512)
+    images = {n: lost.fill(t, old, n, lost.LARGE_BLOCKS if n == "b" else 16) for n in "abc"}
+    old.tool("volume", "set", "c", "read-only", "on")
+    old.set("heal-after", "7m")
+    lost.add_user(old, "ann")
+
+    lost.back_up_by_default(old, target, key, 3, "2s")("1d")
+    lost.wait_saved(old, new, target, key)
+    expected = lost.export(old)
+    lost.destroy(old)
+
+    say("the restore is killed, and its repetition leaves the finished volume alone")
+    before = lost.files_of(target)
+    lost.kill_restore(t, new, "a", target, "--key-file", key)
+    images["a"] = lost.fill(t, new, "a")
+    result = new.tool("backup", "restore", target, "--all", "--key-file", key)
+    require("scratch has no backup" in result.stderr, result)
+    require(lost.volume_names(new) == list("abc"), lost.volume_names(new))
+    lost.require_images(new, images)
+    lost.require_same_export(new, expected)
+    lost.require_no_password(new, "ann")
+
+    say("the cluster writes nothing to the target, also under its next leader")
+    leader = new.leader()
+    new.kill(leader)
+    wait_until("another manager leads", lambda: new.leader() != leader, 60, 0.1)
+    where = ["--backup", target, "--key-file", key]
+    new.tool("schedule", "set", "a", "--every", "1s", "--keep", 3, *where)
+    wait_until("snapshots are taken", lambda: len(new.json("snapshot", "list", "a")) >= 2)
+    refused(new.tool("backup", "create", "a", target, "--key-file", key, check=False), "paused")
+    prune = ["backup", "prune", target, "--keep", 0, "--yes", "--key-file", key]
+    refused(new.tool(*prune, check=False), "qbd schedule resume --all")
+    status, text = new.call("POST", "/v1/backup-jobs", dict(action="prune", keep=1, target=target))
+    require(status == 409 and lost.is_paused(new), text)
+
+    changed = {path for path, _ in lost.files_of(target).items() ^ before.items()}
+    require(all("/locks/read." in path for path in changed), changed)
+
+    require(new.json("schedule", "resume", "--all")["changed"], "it was not paused")
+    require(not lost.is_paused(new), "the pause stays")
+    wait_until("a backup", lambda: any(s["last_backup"] for s in new.json("schedule", "list")))
+
+
+main(scenario)
