@@ -82,4 +82,38 @@ void catalog_close(struct catalog *c);
 /* Frees the catalog without callbacks. The export must have no request of it. Accepts NULL. */
 void catalog_free(struct catalog *c);
 
+/* These macros define the functions of a kind that needs nothing special. */
+#define DEFINE_RECORD_DECODE(kind)                                \
+    struct kind##_record kind##_record_decode(const json_t *json) \
+    {                                                             \
+        struct kind##_record record = {.exists = json != NULL};   \
+        fields_decode(kind##_record_fields, json, &record);       \
+        return record;                                            \
+    }
+#define DEFINE_RECORD_GET(kind, name)                                                \
+    struct kind##_record kind##_record_get(const struct catalog *c, const char *key) \
+    {                                                                                \
+        return kind##_record_decode(catalog_get(c, name, key));                      \
+    }
+#define DEFINE_RECORD_NEXT(kind, name)                                          \
+    bool kind##_record_next(const struct catalog *c, struct catalog_cursor *at, \
+                            struct kind##_record *ret)                          \
+    {                                                                           \
+        *ret = kind##_record_decode(catalog_next(c, name, at));                 \
+        return ret->exists;                                                     \
+    }
+#define DEFINE_RECORD_CHANGES(kind)                                         \
+    json_t *kind##_record_changes(const struct catalog *c, const char *key, \
+                                  const struct kind##_record *record)       \
+    {                                                                       \
+        struct kind##_record stored = kind##_record_get(c, key);            \
+        return fields_diff(kind##_record_fields, &stored, record);          \
+    }
+#define DEFINE_RECORD_SAVE(kind, name)                                                             \
+    int kind##_record_save(struct catalog *c, const char *key, const struct kind##_record *record) \
+    {                                                                                              \
+        struct kind##_record stored = kind##_record_get(c, key);                                   \
+        return catalog_update(c, name, key, fields_diff(kind##_record_fields, &stored, record));   \
+    }
+
 #endif

@@ -49,25 +49,9 @@ const struct field job_restore_fields[] = {
     {0},
 };
 
-static struct job_record job_record_decode(const json_t *json)
-{
-    struct job_record record = {.exists = json != NULL};
-    fields_decode(job_record_fields, json, &record);
-    return record;
-}
+static DEFINE_RECORD_DECODE(job) DEFINE_RECORD_GET(job, JOB_KIND) DEFINE_RECORD_NEXT(job, JOB_KIND)
 
-struct job_record job_record_get(const struct catalog *c, const char *key)
-{
-    return job_record_decode(catalog_get(c, JOB_KIND, key));
-}
-
-bool job_record_next(const struct catalog *c, struct catalog_cursor *at, struct job_record *ret)
-{
-    *ret = job_record_decode(catalog_next(c, JOB_KIND, at));
-    return ret->exists;
-}
-
-int job_record_save(struct catalog *c, const char *key, const struct job_record *record)
+    int job_record_save(struct catalog *c, const char *key, const struct job_record *record)
 {
     json_auto_t *whole = fields_encode(job_record_fields, record);
     size_t n_bytes = json_dumpb(whole, NULL, 0, JSON_COMPACT);

@@ -34,36 +34,11 @@ const struct field mirror_record_fields[] = {
     {0},
 };
 
-struct mirror_record mirror_record_decode(const json_t *json)
-{
-    struct mirror_record record = {.exists = json != NULL};
-    fields_decode(mirror_record_fields, json, &record);
-    return record;
-}
-
-struct mirror_record mirror_record_get(const struct catalog *c, const char *key)
-{
-    return mirror_record_decode(catalog_get(c, MIRROR_KIND, key));
-}
-
-bool mirror_record_next(const struct catalog *c, struct catalog_cursor *at,
-                        struct mirror_record *ret)
-{
-    *ret = mirror_record_decode(catalog_next(c, MIRROR_KIND, at));
-    return ret->exists;
-}
-
-json_t *mirror_record_changes(const struct catalog *c, const char *key,
-                              const struct mirror_record *record)
-{
-    struct mirror_record stored = mirror_record_get(c, key);
-    return fields_diff(mirror_record_fields, &stored, record);
-}
-
-int mirror_record_save(struct catalog *c, const char *key, const struct mirror_record *record)
-{
-    return catalog_update(c, MIRROR_KIND, key, mirror_record_changes(c, key, record));
-}
+DEFINE_RECORD_DECODE(mirror)
+DEFINE_RECORD_GET(mirror, MIRROR_KIND)
+DEFINE_RECORD_NEXT(mirror, MIRROR_KIND)
+DEFINE_RECORD_CHANGES(mirror)
+DEFINE_RECORD_SAVE(mirror, MIRROR_KIND)
 
 /* The status calls this function for each volume, so it decodes only the record that it finds. */
 struct mirror_record mirror_record_of_volume(const struct catalog *c, uint64_t id)

@@ -22,14 +22,8 @@ const struct field settings_record_fields[] = {
     {0},
 };
 
-static struct settings_record settings_record_decode(const json_t *json)
-{
-    struct settings_record record = {.exists = json != NULL};
-    fields_decode(settings_record_fields, json, &record);
-    return record;
-}
-
-struct settings_record settings_record_get(const struct catalog *c)
+static DEFINE_RECORD_DECODE(settings) struct settings_record
+    settings_record_get(const struct catalog *c)
 {
     return settings_record_decode(catalog_get(c, SETTINGS_KIND, "cluster"));
 }

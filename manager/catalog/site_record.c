@@ -11,26 +11,7 @@ const struct field site_record_fields[] = {
     {0},
 };
 
-struct site_record site_record_decode(const json_t *json)
-{
-    struct site_record record = {.exists = json != NULL};
-    fields_decode(site_record_fields, json, &record);
-    return record;
-}
-
-struct site_record site_record_get(const struct catalog *c, const char *key)
-{
-    return site_record_decode(catalog_get(c, SITE_KIND, key));
-}
-
-bool site_record_next(const struct catalog *c, struct catalog_cursor *at, struct site_record *ret)
-{
-    *ret = site_record_decode(catalog_next(c, SITE_KIND, at));
-    return ret->exists;
-}
-
-int site_record_save(struct catalog *c, const char *key, const struct site_record *record)
-{
-    struct site_record stored = site_record_get(c, key);
-    return catalog_update(c, SITE_KIND, key, fields_diff(site_record_fields, &stored, record));
-}
+DEFINE_RECORD_DECODE(site)
+DEFINE_RECORD_GET(site, SITE_KIND)
+DEFINE_RECORD_NEXT(site, SITE_KIND)
+DEFINE_RECORD_SAVE(site, SITE_KIND)

@@ -25,29 +25,10 @@ const struct field token_record_fields[] = {
     {0},
 };
 
-struct token_record token_record_decode(const json_t *json)
-{
-    struct token_record record = {.exists = json != NULL};
-    fields_decode(token_record_fields, json, &record);
-    return record;
-}
-
-struct token_record token_record_get(const struct catalog *c, const char *key)
-{
-    return token_record_decode(catalog_get(c, TOKEN_KIND, key));
-}
-
-bool token_record_next(const struct catalog *c, struct catalog_cursor *at, struct token_record *ret)
-{
-    *ret = token_record_decode(catalog_next(c, TOKEN_KIND, at));
-    return ret->exists;
-}
-
-int token_record_save(struct catalog *c, const char *key, const struct token_record *record)
-{
-    struct token_record stored = token_record_get(c, key);
-    return catalog_update(c, TOKEN_KIND, key, fields_diff(token_record_fields, &stored, record));
-}
+DEFINE_RECORD_DECODE(token)
+DEFINE_RECORD_GET(token, TOKEN_KIND)
+DEFINE_RECORD_NEXT(token, TOKEN_KIND)
+DEFINE_RECORD_SAVE(token, TOKEN_KIND)
 
 enum token_role token_role_parse(const char *name)
 {

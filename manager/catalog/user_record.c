@@ -20,29 +20,10 @@ const struct field user_record_fields[] = {
     {0},
 };
 
-struct user_record user_record_decode(const json_t *json)
-{
-    struct user_record record = {.exists = json != NULL};
-    fields_decode(user_record_fields, json, &record);
-    return record;
-}
-
-struct user_record user_record_get(const struct catalog *c, const char *key)
-{
-    return user_record_decode(catalog_get(c, USER_KIND, key));
-}
-
-bool user_record_next(const struct catalog *c, struct catalog_cursor *at, struct user_record *ret)
-{
-    *ret = user_record_decode(catalog_next(c, USER_KIND, at));
-    return ret->exists;
-}
-
-int user_record_save(struct catalog *c, const char *key, const struct user_record *record)
-{
-    struct user_record stored = user_record_get(c, key);
-    return catalog_update(c, USER_KIND, key, fields_diff(user_record_fields, &stored, record));
-}
+DEFINE_RECORD_DECODE(user)
+DEFINE_RECORD_GET(user, USER_KIND)
+DEFINE_RECORD_NEXT(user, USER_KIND)
+DEFINE_RECORD_SAVE(user, USER_KIND)
 
 enum user_role user_role_parse(const char *name)
 {

@@ -68,13 +68,5 @@ struct volume_record volume_record_decode(const json_t *json)
     return record;
 }
 
-struct volume_record volume_record_get(const struct catalog *c, const char *key)
-{
-    return volume_record_decode(catalog_get(c, VOLUME_KIND, key));
-}
-
-int volume_record_save(struct catalog *c, const char *key, const struct volume_record *record)
-{
-    struct volume_record stored = volume_record_get(c, key);
-    return catalog_update(c, VOLUME_KIND, key, fields_diff(volume_record_fields, &stored, record));
-}
+DEFINE_RECORD_GET(volume, VOLUME_KIND)
+DEFINE_RECORD_SAVE(volume, VOLUME_KIND)

@@ -8,14 +8,7 @@ const struct field watch_record_fields[] = {
     {0},
 };
 
-static struct watch_record watch_record_decode(const json_t *json)
-{
-    struct watch_record record = {.exists = json != NULL};
-    fields_decode(watch_record_fields, json, &record);
-    return record;
-}
-
-struct watch_record watch_record_get(const struct catalog *c)
+static DEFINE_RECORD_DECODE(watch) struct watch_record watch_record_get(const struct catalog *c)
 {
     return watch_record_decode(catalog_get(c, WATCH_KIND, "cluster"));
 }
