@@ -106,7 +106,7 @@ def debian_mirror():
 def run(argv, timeout=120.0, check=True, **kw):
     r = subprocess.run(
         argv,
-        stdin=subprocess.DEVNULL,
+        stdin=None if "input" in kw else subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,

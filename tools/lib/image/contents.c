@@ -22,6 +22,7 @@
 #define TYPED_BYTES (64u << 10) /* libmagic's time grows with its input. */
 #define SECTOR ((uint64_t)SMALL_SECTOR_BYTES)
 #define GPT_LAST_SECTOR_OFFSET 32
+#define GPT_ENTRY_BYTES 128u
 #define LUKS2_JSON_OFFSET 4096
 #define LUKS2_JSON_MAX_BYTES (64u << 10)
 
@@ -197,6 +198,21 @@ static uint64_t read_gpt(const uint8_t *head, uint32_t *ret_sector_bytes)
     return 0;
 }
 
+/* Returns the end of the last partition in a GPT. */
+static uint64_t read_gpt_entries(const uint8_t *head, uint32_t sector_bytes)
+{
+    const uint8_t *header = head + sector_bytes;
+    uint64_t offset = times(little(header + 72, 8), sector_bytes), end = 0;
+    uint64_t entry_bytes = max_u64(little(header + 84, 4), GPT_ENTRY_BYTES);
+
+    for (uint64_t n = little(header + 80, 4);
+         n > 0 && offset <= CONTENTS_HEAD_BYTES - GPT_ENTRY_BYTES; n--, offset += entry_bytes) {
+        bool has_type = little(head + offset, 8) != 0;
+        end = has_type ? max_u64(end, plus(little(head + offset + 40, 8), 1)) : end;
+    }
+    return times(end, sector_bytes);
+}
+
 /* Returns the end of the last partition, or 0. libblkid rejects the GPT of a short disk, so it must
  * not look for one. It does not list the protective partition of such a disk either. */
 static uint64_t read_partitions(blkid_probe p)
@@ -242,11 +258,13 @@ static void measure_disk(const uint8_t *head, blkid_probe p, struct contents *c)
 
     if (type && !table_bytes) {
         measure_header(head, type, strtoull(signature, NULL, 10), c);
+        c->used_bytes = c->min_bytes;
     } else if (table_bytes || gpt_bytes) {
         TEXT_SET(c->name, "partition table");
         c->min_bytes = table_bytes ? table_bytes : gpt_bytes;
         c->states_end = true;
         c->has_mbr = table_bytes && !has_protective_partition(head);
+        c->used_bytes = c->has_mbr ? table_bytes : read_gpt_entries(head, c->sector_bytes);
     }
 }
 

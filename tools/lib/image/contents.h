@@ -12,10 +12,11 @@
 #define CONTENTS_HEAD_BYTES (1u << 20)
 
 struct contents {
-    char name[64];      /* Such as "partition table" or "ext4 header". It is "" if unknown. */
-    uint64_t min_bytes; /* The disk had at least this length. */
-    bool states_end;    /* min_bytes covers all data, and not only a header. */
-    bool has_mbr;       /* min_bytes comes from an MBR, and assumes small sectors. */
+    char name[64];       /* Such as "partition table" or "ext4 header". It is "" if unknown. */
+    uint64_t min_bytes;  /* The disk had at least this length. */
+    uint64_t used_bytes; /* The same, without the free space and the backup table of a GPT. */
+    bool states_end;     /* min_bytes covers all data, and not only a header. */
+    bool has_mbr;        /* min_bytes comes from an MBR, and assumes small sectors. */
     uint32_t sector_bytes;
 };
 

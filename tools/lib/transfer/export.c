@@ -8,6 +8,8 @@
 
 #include "base/tls/pki.h"
 #include "base/util/bits.h"
+#include "base/util/json.h"
+#include "base/util/text.h"
 #include "tools/lib/admin/client_nbd.h"
 #include "tools/lib/admin/pinned_tls.h"
 #include "tools/lib/transfer/task.h"
@@ -487,4 +489,28 @@ int export_count_empty(struct export_link *link, uint64_t region, uint8_t *ret_n
         return -1;
     *ret_n = (uint8_t)((job.known_until[0] - job.start) / MAP_BYTES);
     return 0;
+}
+
+int export_read_start(const struct cluster_handle *c, const json_t *volume, uint32_t n_blocks,
+                      uint8_t *data, struct why *why)
+{
+    struct export_spec spec = {
+        .cluster = c, .observes = true, .size_bytes = json_count(volume, "size_bytes")};
+    struct export_link link = {.spec = &spec};
+    TEXT_SET(spec.title, json_text(volume, "name"));
+    TEXT_SET(spec.volume, json_text(volume, "name"));
+    TEXT_SET(spec.volume_id, json_text(volume, "id"));
+
+    assert(n_blocks <= PACK_BLOCKS);
+    struct pack pack = {.n_blocks = (uint32_t)min_u64(n_blocks, spec.size_bytes / BLOCK_SIZE)};
+    for (uint32_t i = 0; i < pack.n_blocks; i++)
+        pack.place[i] = i;
+
+    task_begin(PROGRESS_NONE, 0);
+    int err = export_read(&link, 0, &pack, data, why);
+    export_close(&link);
+    if (err == EXPORT_UNREADABLE)
+        return why_set(why, "no replica can read the start of the volume %s; see qbd status%s",
+                       spec.title, c->option);
+    return err;
 }

@@ -69,4 +69,9 @@ MUST_USE int export_write_batch(struct export_link *link, const struct mirror_ba
                                 const uint8_t *data, struct why *why);
 MUST_USE int export_flush(struct export_link *link, struct why *why);
 
+/* Reads the first n_blocks of a VOLUME (openapi.json) as they are now, without a token. The blocks
+ * beyond its end keep their contents in `data`. */
+MUST_USE int export_read_start(const struct cluster_handle *c, const json_t *volume,
+                               uint32_t n_blocks, uint8_t *data, struct why *why);
+
 #endif

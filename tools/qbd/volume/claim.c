@@ -22,7 +22,6 @@
 #include "base/util/text.h"
 #include "tools/device/mapping.h"
 #include "tools/lib/transfer/export.h"
-#include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot.h"
 
 #define PROBE_BLOCKS 256u
@@ -138,28 +137,10 @@ static int identify(const uint8_t *data, size_t len, enum contents *ret, struct 
 /* Reads the start of the volume, which needs no token, and sets c->contents. */
 static int read_contents(struct invocation *in, struct claim *c)
 {
-    struct export_spec spec = {.cluster = &in->cluster,
-                               .observes = true,
-                               .size_bytes = json_count(c->volume, "size_bytes")};
-    struct export_link link = {.spec = &spec};
-    struct pack pack = {.n_blocks = (uint32_t)min_u64(PROBE_BLOCKS, spec.size_bytes / BLOCK_SIZE)};
-    TEXT_SET(spec.title, in->argument[0]);
-    TEXT_SET(spec.volume, in->argument[0]);
-    TEXT_SET(spec.volume_id, c->id);
-
-    for (uint32_t i = 0; i < pack.n_blocks; i++)
-        pack.place[i] = i;
-
     uint8_t *data = must_calloc(PROBE_BLOCKS, BLOCK_SIZE);
-    task_begin(PROGRESS_NONE, 0);
-    int err = export_read(&link, 0, &pack, data, &in->why);
-    export_close(&link);
-    if (err == EXPORT_UNREADABLE)
-        err = why_set(&in->why, "no replica can read the start of the volume %s; see qbd status%s",
-                      spec.title, in->cluster.option);
-
+    int err = export_read_start(&in->cluster, c->volume, PROBE_BLOCKS, data, &in->why);
     if (!err)
-        err = identify(data, (size_t)pack.n_blocks * BLOCK_SIZE, &c->contents, &in->why);
+        err = identify(data, (size_t)PROBE_BLOCKS * BLOCK_SIZE, &c->contents, &in->why);
     free(data);
     return err;
 }

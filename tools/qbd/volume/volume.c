@@ -6,7 +6,10 @@
 
 #include "base/proto/client_list.h"
 #include "base/proto/table.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
+#include "tools/lib/image/contents.h"
+#include "tools/lib/transfer/export.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/backup/transfer.h"
 #include "tools/device/attachment.h"
@@ -114,6 +117,28 @@ static int await_growth(struct invocation *in, json_t *volume, uint64_t bytes)
     return 0;
 }
 
+/* Refuses a size that would cut off the end of a file system or a partition. */
+static int check_contents_fit(struct invocation *in, const json_t *volume, uint64_t bytes)
+{
+    struct contents c;
+    uint8_t *head = must_calloc(1, CONTENTS_HEAD_BYTES);
+    int err =
+        export_read_start(&in->cluster, volume, CONTENTS_HEAD_BYTES / BLOCK_SIZE, head, &in->why);
+    if (!err)
+        err = contents_of_disk(head, &c, &in->why);
+    free(head);
+
+    if (err)
+        return why_append(&in->why, "nothing was changed; --allow-short shrinks the volume "
+                                    "without a look at its contents");
+    if (c.used_bytes <= bytes)
+        return 0;
+    return why_set(&in->why,
+                   "the %s of %s describes %s (%" PRIu64 " bytes), so the shrink would damage it; "
+                   "shrink the contents first, or add --allow-short; nothing was changed",
+                   c.name, in->argument[0], units_size(c.used_bytes).s, c.used_bytes);
+}
+
 /* One attempt of qbd volume resize. */
 static int try_resize(struct invocation *in)
 {
@@ -122,6 +147,8 @@ static int try_resize(struct invocation *in)
     uint64_t bytes = size_argument(in->argument[1] + relative);
     if (relative && shrink)
         options_fail("--shrink needs an absolute size");
+    if (in->option[VERB_ALLOW_SHORT] && !shrink)
+        options_fail("--allow-short needs --shrink");
 
     json_t *volume = find_volume(in);
     if (!volume)
@@ -135,6 +162,8 @@ static int try_resize(struct invocation *in)
                        "nothing was changed",
                        name, units_size(old).s);
 
+    if (bytes < old && !in->option[VERB_ALLOW_SHORT] && check_contents_fit(in, volume, bytes) < 0)
+        return -1;
     if (bytes < old &&
         verb_confirm(in, "destroys the last %s of %s", units_size(old - bytes).s, name) < 0)
         return -1;
@@ -452,7 +481,7 @@ static const struct verb volume_verbs[] = {
      .details = "With --wide, it also shows the parts, the front end that holds the volume, and "
                 "the role and the log position of each replica."},
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
-     .options = {VERB_SHRINK, VERB_WAIT, VERB_YES, VERB_JSON},
+     .options = {VERB_SHRINK, VERB_ALLOW_SHORT, VERB_WAIT, VERB_YES, VERB_JSON},
      .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
     {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = {VERB_JSON, VERB_YES}},
     {"move", "NAME", "Move one replica to another disk", move_volume,
