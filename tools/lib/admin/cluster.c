@@ -180,8 +180,11 @@ json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body,
     vsnprintf(text, sizeof text, path, ap);
     va_end(ap);
 
-    if (json_object_get(body, "password") && confirm_managers(c, why) < 0) {
-        why_append(why, "the password was not sent, because a removed manager could receive it");
+    bool has_password = json_object_get(body, "password");
+    bool has_site_token = strcmp(text, "/v1/sites") == 0 && json_object_get(body, "token");
+    if ((has_password || has_site_token) && confirm_managers(c, why) < 0) {
+        why_append(why, "the %s was not sent, because a removed manager could receive it",
+                   has_password ? "password" : "token");
         c->api.status = 0;
         TEXT_SET(c->api.code, API_CODE_NO_LEADER);
         json_decref(body);
