@@ -6,7 +6,9 @@
 #include <stdio.h>
 
 #include "base/proto/cluster.h"
+#include "base/util/text.h"
 
+#define JSON_MARKS "{}"
 #define ARGUMENTS_MAX 3
 #define TEXT_BYTES 2048
 
@@ -121,6 +123,8 @@ static const struct remedy remedies[] = {
     {"fence_all volume id", "run `qbd detach {volume} --force`",
      "detach the volume {volume} by force",
      "DELETE", .path = "/v1/volumes/{id}/attachment?force=true"},
+    {"move_replica volume disk", "run `qbd volume move {volume} --from {disk}`",
+     .neutral = "move the replica of the volume {volume} away from the disk {disk}"},
     {"cancel_move volume id", "run `qbd volume move {volume} --cancel`",
      "cancel the move of the volume {volume}", "DELETE", .path = "/v1/volumes/{id}/move"},
     {"cancel_rewrite kind volume id", "run `qbd volume {kind} {volume} --cancel`",
@@ -361,4 +365,30 @@ struct why remedy_as_commands(const char *text)
     struct why why;
     why_set(&why, "%s", render(text, false, NULL).s);
     return why;
+}
+
+struct remedy_text remedy_long_commands(const char *text)
+{
+    struct remedy_text result;
+    TEXT_SET(result.s, render(text, false, NULL).s);
+    return result;
+}
+
+static struct remedy_text replace_marks(const char *text, const char *from, const char *to)
+{
+    struct remedy_text result;
+    TEXT_SET(result.s, text);
+    for (char *c = result.s; (c = strpbrk(c, from)); c++)
+        *c = to[*c != from[0]];
+    return result;
+}
+
+struct remedy_text remedy_for_json(const char *text)
+{
+    return replace_marks(text, REMEDY_BEGIN REMEDY_END, JSON_MARKS);
+}
+
+struct remedy_text remedy_from_json(const char *text)
+{
+    return replace_marks(text, JSON_MARKS, REMEDY_BEGIN REMEDY_END);
 }

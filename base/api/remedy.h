@@ -93,6 +93,7 @@
 #define DO_ALLOW_CLIENT REMEDY("allow_client %s %s %" PRIu64)
 #define DO_FENCE_HOST REMEDY("fence_host %s %s %" PRIu64)
 #define DO_FENCE_ALL REMEDY("fence_all %s %" PRIu64)
+#define DO_MOVE_REPLICA REMEDY("move_replica %s %s")
 #define DO_CANCEL_MOVE REMEDY("cancel_move %s %" PRIu64)
 #define DO_CANCEL_REWRITE REMEDY("cancel_rewrite %s %s %" PRIu64)
 #define DO_DELETE_VOLUME REMEDY("delete_volume %s %" PRIu64)
@@ -154,5 +155,15 @@
 void remedy_put(json_t *object, const char *key, const char *text);
 /* Returns the text with commands, for a log or an event. */
 struct why remedy_as_commands(const char *text);
+
+/* A replica sends its advice to the manager in JSON, where braces stand for the marks. Such a
+ * text must have no other braces. */
+struct remedy_text {
+    char s[2048];
+};
+struct remedy_text remedy_for_json(const char *text);
+struct remedy_text remedy_from_json(const char *text);
+/* Like remedy_as_commands(), for a longer text. */
+struct remedy_text remedy_long_commands(const char *text);
 
 #endif

@@ -21,6 +21,7 @@ const struct field status_problem_fields[] = {
     {FIELD("code", reported_problem, code)},
     {FIELD("message", reported_problem, message), .optional = true},
     {FIELD("advice", reported_problem, advice), .optional = true, .otherwise = "Read its log."},
+    {FIELD("actions", reported_problem, actions), .optional = true},
     {0},
 };
 

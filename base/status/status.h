@@ -13,6 +13,7 @@
 
 struct reported_problem {
     const char *code, *message, *advice; /* The message may be NULL. */
+    const char *actions; /* The advice from remedy_for_json(), or NULL if it names no action. */
 };
 
 struct reported_stall {

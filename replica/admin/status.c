@@ -248,19 +248,23 @@ static json_t *member_problems(const struct replica_group *g)
     if (g->acceptor.n_lost > 0 && g->acceptor.committed.n_voters == 1 &&
         acceptor_is_voter(&g->acceptor))
         problem_add(problems, "replica_lost",
-                    "Check its drive. Then run qbd recover, or restore a backup.",
+                    "Check its drive. Then " REMEDY("recover_volume") ", or restore a backup.",
                     "its log has damaged entries, and it is the only voter");
 
     if (store_lacks_blocks(g->replica->store, g->id))
         problem_add(
             problems, "blocks_missing",
-            "Start all disks, also those that were replaced. If the blocks are lost, `qbd scrub "
-            "--now` lists them. Overwrite them or delete their snapshot, and scrub again.",
+            "Start all disks, also those that were replaced. If the blocks are lost, " DO_SCRUB
+            " to list them. Overwrite them or delete their snapshot, and scrub again.",
             "it lacks blocks that no reachable replica can read");
 
-    if (behind_state(g)->phase != RESYNC_NONE && behind_state(g)->refused)
-        problem_add(problems, "resync_refused", "Replace this replica with qbd volume move.",
-                    "cannot resync the volume: %s", behind_state(g)->refused);
+    if (behind_state(g)->phase != RESYNC_NONE && behind_state(g)->refused) {
+        struct why advice;
+        why_set(&advice, "To replace this replica, " DO_MOVE_REPLICA ".", "?",
+                g->replica->superblock.name);
+        problem_add(problems, "resync_refused", advice.text, "cannot resync the volume: %s",
+                    behind_state(g)->refused);
+    }
     return problems;
 }
 
@@ -270,7 +274,7 @@ static json_t *group_problems(const struct replica_group *g)
     json_t *problems = member_problems(g);
     if (store_is_out_of_regions(g->replica->store))
         problem_add(
-            problems, "disk_full", "Run qbd disk grow with a larger --capacity. Trims do not help.",
+            problems, "disk_full", REMEDY("raise_capacity") ". Trims do not help.",
             "its region table is full, because its volumes were written in too many places");
     else if (store_is_full(g->replica->store))
         problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.",
@@ -296,6 +300,37 @@ static void add_trust_problems(const struct replica *r, json_t *problems)
                     "this one. To accept the risk, run `qbd disk adopt --allow-volatile DIRECTORY` "
                     "and `qbd host restart` on its host.",
                     "%s %s", r->drive.directory, r->volatility.reason);
+}
+
+static void add_drive_problems(const struct replica *r, json_t *problems)
+{
+    const char *name = r->superblock.name;
+    struct why advice;
+    if (symptoms_has_recent_drive_error(r->storage->symptoms)) {
+        why_set(&advice,
+                "Check the kernel log and the drive's SMART data on its host. If the drive is "
+                "failing, " DO_REBUILD_DISK ". Otherwise this problem ends after a minute without "
+                "errors.",
+                name);
+        problem_add(problems, "drive_errors", advice.text,
+                    "its drive has returned errors within the last minute; the last one was: %s",
+                    symptoms_drive_errors(r->storage->symptoms)->last);
+    }
+
+    bool is_file_system = storage_watch_wait_ns(r) >= REPORT_STALL_NS;
+    uint64_t wait_ns = symptoms_wait_ns(r->storage->symptoms);
+    why_set(&advice, "%s the kernel log on its host. If it does not recover, " DO_REBUILD_DISK ".",
+            is_file_system ? "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check"
+                           : "Check",
+            name);
+    if (is_file_system)
+        problem_add(problems, "disk_hung", advice.text,
+                    "the file system of %s has not responded for %llu s", r->storage->dir->path,
+                    (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
+    else if (wait_ns >= REPORT_STALL_NS)
+        problem_add(problems, "disk_hung", advice.text,
+                    "its disk has not completed an operation for %llu s",
+                    (unsigned long long)(wait_ns / NS_PER_S));
 }
 
 /* The faults that concern every volume on this replica. */
@@ -324,27 +359,7 @@ static json_t *replica_problems(const struct replica *r)
         problem_add(problems, "state_unwritable", WRITE_CHECK_ADVICE, "%s",
                     json_text_or(findings, FINDING_STATE, ""));
 
-    if (symptoms_has_recent_drive_error(r->storage->symptoms))
-        problem_add(problems, "drive_errors",
-                    "Check the kernel log and the drive's SMART data on its host. If the drive is "
-                    "failing, replace it with `qbd rebuild DISK`. Otherwise this problem ends "
-                    "after a minute without errors.",
-                    "its drive has returned errors within the last minute; the last one was: %s",
-                    symptoms_drive_errors(r->storage->symptoms)->last);
-
-    uint64_t wait_ns = symptoms_wait_ns(r->storage->symptoms);
-    if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
-        problem_add(problems, "disk_hung",
-                    "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check the "
-                    "kernel log on its host. If it does not recover, run `qbd rebuild DISK`.",
-                    "the file system of %s has not responded for %llu s", r->storage->dir->path,
-                    (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
-    else if (wait_ns >= REPORT_STALL_NS)
-        problem_add(problems, "disk_hung",
-                    "Check the kernel log on its host. If it does not recover, run `qbd rebuild "
-                    "DISK`.",
-                    "its disk has not completed an operation for %llu s",
-                    (unsigned long long)(wait_ns / NS_PER_S));
+    add_drive_problems(r, problems);
     return problems;
 }
 

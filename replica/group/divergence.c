@@ -167,15 +167,15 @@ static void advise(const struct replica_group *g, const struct divergence_record
     if (replica_is_coded(g)) {
         snprintf(text, ADVICE_BYTES,
                  "Acknowledged writes may be missing. The fragments on %s alone cannot restore "
-                 "them, so check the data, and run `qbd volume move %s --from %s`.",
+                 "them, so check the data, and " DO_MOVE_REPLICA ".",
                  name, label->name, name);
         return;
     }
 
     snprintf(text, ADVICE_BYTES,
              "Acknowledged writes may be missing on each side. Decide which side to keep "
-             "(docs/guide/disaster-recovery.md, \"Diverged replicas\"). To discard the data of %s, "
-             "run `qbd volume move %s --from %s`. To keep its data instead, stop the front ends "
+             "(docs/guide/disaster-recovery.md, \"Diverged replicas\"). To discard the data of "
+             "%s, " DO_MOVE_REPLICA ". To keep its data instead, stop the front ends "
              "and the other replicas, and run `qbd recover --volume %s --from %s`.",
              name, label->name, name, label->name, name);
 }
@@ -186,7 +186,7 @@ static void log_record(const struct replica_group *g, const struct divergence_re
     describe(g, d, text);
     advise(g, d, advice);
     log_error("%s: DIVERGED: %s", g->label, text);
-    log_error("%s: %s", g->label, advice);
+    log_error("%s: %s", g->label, remedy_long_commands(advice).s);
 }
 
 void divergence_report(const struct replica_group *g, json_t *problems)

@@ -44,8 +44,7 @@ static void advise(const struct replica *r, char advice[ADVICE_BYTES])
                  r->pid, r->pid, r->pid);
 
     snprintf(advice, ADVICE_BYTES,
-             "%s%s: add an empty disk with `qbd disk add DRIVE`, and run `qbd rebuild "
-             "%s` (docs/guide/replace-a-disk.md).",
+             "%s%s: " DO_ADD_DISK ", and " DO_REBUILD_DISK " (docs/guide/replace-a-disk.md).",
              rescue, advice_for_fault(r->storage->finding.fault), r->superblock.name);
 }
 
@@ -113,7 +112,7 @@ static void take_finding(struct replica *r, const struct dir_finding *found)
     if (reports_finding(r)) {
         describe(r, message);
         advise(r, advice);
-        log_error("storage lost: %s. %s", message, advice);
+        log_error("storage lost: %s. %s", message, remedy_long_commands(advice).s);
     }
 }
 

@@ -4,6 +4,7 @@
 #ifndef QBD_REPLICA_SHARD_PROBLEM_H
 #define QBD_REPLICA_SHARD_PROBLEM_H
 
+#include "base/api/remedy.h"
 #include "base/log/log.h"
 
 #include <jansson.h>

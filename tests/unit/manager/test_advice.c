@@ -594,7 +594,10 @@ TEST(hung_and_slow_disks_are_rebuilt)
     add_disk("h3", RIG_DISK_BYTES);
     delay_writes("d3", 3600 * NS_PER_S);
     fill("db", BLOCK_SIZE);
-    expect_problem("disk_hung", "d3", "`qbd rebuild");
+    json_t *remedies =
+        json_object_get(expect_problem("disk_hung", "d3", "`qbd rebuild"), "remedies");
+    json_t *request = json_object_get(json_array_get(remedies, 0), "request");
+    assert_string_equal(json_text(request, "path"), "/v1/disks/d3/lost");
     rebuild("d3");
     expect_healthy();
 
