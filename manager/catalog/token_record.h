@@ -25,7 +25,7 @@ struct token_record {
     const char *hash; /* Of the secret. */
     enum token_role role;
     const char *role_name; /* The stored name, even of an unknown role. It is only for reading. */
-    const char *name;      /* The only host or site that it admits. */
+    const char *name;      /* The only host or site that it admits, or the program that uses it. */
     int64_t expires_s;     /* In seconds since 1970. It is 0 if the token never expires. */
     struct record_author created_by;
 

@@ -36,14 +36,20 @@ static bool ends_with(const struct book *book, const struct token_record *token,
     return find_key(book, key, &n) && (n.flags & NODE_REMOVED) && !has_replaced(book, token, &n);
 }
 
+/* The replacement of a host must stop neither the mirrors nor the alerts. These tokens only read,
+ * and the removal lists them instead. */
+static bool outlives_hosts(const struct token_record *token)
+{
+    return token->role == TOKEN_SITE || token->role == TOKEN_VIEWER;
+}
+
 bool revocation_ends_token(const struct book *book, const struct token_record *token)
 {
     const char *creator = token->created_by.name;
     size_t len = strlen("host "), i;
     json_t *key;
 
-    /* The replacement of a host must not stop the mirrors. The removal lists the site instead. */
-    if (token->role == TOKEN_SITE)
+    if (outlives_hosts(token))
         return false;
 
     /* A joining host would send its secret to the thief of such a key. */
@@ -77,18 +83,26 @@ static bool is_named(const struct creator *c, struct record_author author)
     return uuid_equal(&n.identity, &c->key->identity) || principal_is_operator_of(&n, c->key);
 }
 
+static json_t *name_token(const struct token_record *token)
+{
+    return json_sprintf("%s%s%s (token %s)", token->role_name, *token->name ? " " : "", token->name,
+                        token->id);
+}
+
 static void delete_tokens(struct catalog *catalog, const struct creator *c, json_t *removal)
 {
     struct token_record token;
     for (struct catalog_cursor at = {0}; token_record_next(catalog, &at, &token);) {
         bool is_creator = is_named(c, token.created_by);
-        if (token.role == TOKEN_SITE && is_creator) {
-            json_array_append_new(json_object_get(removal, "admitted"),
-                                  json_sprintf("site %s (token %s)", token.name, token.id));
+        bool stays = c->key ? outlives_hosts(&token) : token.role == TOKEN_SITE;
+        if (is_creator && stays) {
+            json_array_append_new(json_object_get(removal, "admitted"), name_token(&token));
         } else if (revocation_ends_token(c->book, &token) ||
                    (is_creator && !(c->key && has_replaced(c->book, &token, c->key)))) {
             json_array_append_new(json_object_get(removal, "revoked_tokens"),
                                   json_string(token.id));
+            json_array_append_new(json_object_get(removal, "revoked_token_texts"),
+                                  name_token(&token));
             catalog_delete(catalog, TOKEN_KIND, token.id);
         }
     }
@@ -139,7 +153,7 @@ static void add_event(struct manager *m, const char *name, const json_t *removal
 
     why_set(&text,
             "a key of %s is revoked, but the parties that it has admitted keep their access; "
-            "remove those that you do not trust. Users: %s. Hosts and clients: %s",
+            "remove those that you do not trust. Users: %s. Hosts, clients and tokens: %s",
             name, join_names(users).text, join_names(admitted).text);
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = "warning", .code = "key_revoked", .message = text.text});
@@ -147,7 +161,8 @@ static void add_event(struct manager *m, const char *name, const json_t *removal
 
 json_t *revocation_new(const char *name)
 {
-    return json_pack("{ss s[] s[] s[]}", "name", name, "revoked_tokens", "users", "admitted");
+    return json_pack("{ss s[] s[] s[] s[]}", "name", name, "revoked_tokens", "revoked_token_texts",
+                     "users", "admitted");
 }
 
 void revocation_of_key(struct manager *m, const struct node *key, json_t *removal)

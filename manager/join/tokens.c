@@ -136,7 +136,7 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
     struct host_history host = tokens_host_history(m->book, name);
     t.reinstalls = t.storage && host.exists && host.is_storage;
 
-    if (!principals_fill_token(m, role == TOKEN_SITE ? NULL : name, &t)) {
+    if (!principals_fill_token(m, is_bearer(role) ? NULL : name, &t)) {
         api_fail(rq, 409, "refused",
                  "the leading manager could not read the certificate authority, so it cannot "
                  "create tokens; see its log");
@@ -177,6 +177,17 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
     api_reply_when_durable(rq, 201, reply);
 }
 
+/* Returns true if a valid token has this role and this name. */
+static bool is_named(const struct api_request *rq, enum token_role role, const char *name)
+{
+    struct token_record record;
+    for (struct catalog_cursor at = {0}; token_record_next(rq->catalog, &at, &record);)
+        if (record.role == role && strcmp(record.name, name) == 0 &&
+            !is_expired(&record, now_s(rq->manager)))
+            return true;
+    return false;
+}
+
 void route_create_token(struct api_request *rq)
 {
     const char *role_name = "storage", *name = NULL;
@@ -190,9 +201,13 @@ void route_create_token(struct api_request *rq)
         api_fail(rq, 400, "invalid",
                  "a token takes only a role, a name, uses and life_seconds, which must not exceed "
                  "10 years");
-    else if (name && (!parse_is_valid_name(name) || (is_bearer(role) && role != TOKEN_SITE)))
-        api_fail(rq, 400, "invalid",
-                 "only a token for a host or a site can have a name; " NAME_RULE);
+    else if (name && !parse_is_valid_name(name))
+        api_fail(rq, 400, "invalid", "the name of the token is not valid; " NAME_RULE);
+    else if (name && (role == TOKEN_VIEWER || role == TOKEN_OPERATOR) && is_named(rq, role, name))
+        api_fail(rq, 409, "name_taken",
+                 "a token with this role has the name %s; its secret cannot be shown again, so "
+                 "keep it, or " DO_REVOKE_TOKEN " first",
+                 name);
     else if (role == TOKEN_SITE && !name)
         api_fail(rq, 400, "invalid",
                  "a token for a site needs the name of that site; " DO_NAME_THE_TOKEN);

@@ -18,9 +18,9 @@ const PAUSE_MS = 5000;
 
 const LEFT_BY_REMOVAL = {
     late_hosts: "These hosts have not saved the removal yet, and could admit it while cut off",
-    revoked_tokens: "These tokens, which it had created or could intercept, are revoked",
+    revoked_token_texts: "These tokens, which it had created or could intercept, are revoked",
     users: "It has added these users or set their passwords, and they can still log in",
-    admitted: "It has admitted these hosts and clients, which keep their access",
+    admitted: "It has admitted these hosts, clients and tokens, which keep their access",
 };
 
 /**
@@ -90,7 +90,7 @@ function createToken() {
             choice("For", "role", "viewer", [["viewer", "A program that only reads"],
                 ["operator", "A program that makes changes"], ["site", "Another site"]],
             "The screen Hosts creates the tokens for new hosts."),
-            optionalField("Name of the site", { name: "name" }, "Only for another site."),
+            optionalField("Name", { name: "name" }, "Of the program, or of the site."),
         ],
         /** @param {Item} values */
         async submit({ role, name }) {

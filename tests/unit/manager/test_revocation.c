@@ -141,7 +141,7 @@ TEST(a_token_without_its_authors_key_ends_with_its_host)
 {
     begin();
     struct key old = add_host("x", PRINCIPAL_STORAGE), fresh = new_key("x");
-    json_t *token = call(&old, "POST /v1/tokens {'role':'viewer'}", NULL);
+    json_t *token = call(&old, "POST /v1/tokens {'role':'operator'}", NULL);
     assert_int_equal(catalog_update(manager->term.catalog, "token", json_text(token, "id"),
                                     json_pack("{sn}", "created_by_key")),
                      0);

@@ -14,9 +14,10 @@ void removal_print(json_t *reply)
         {"these hosts have not saved the removal yet, and could admit it while they are cut off "
          "from the others (see qbd status):",
          "late_hosts"},
-        {"these tokens, which it had created or could intercept, are revoked:", "revoked_tokens"},
+        {"these tokens, which it had created or could intercept, are revoked:",
+         "revoked_token_texts"},
         {"it has added these users or set their passwords, and they can still log in:", "users"},
-        {"it has admitted these hosts and clients, which keep their access:", "admitted"}};
+        {"it has admitted these hosts, clients and tokens, which keep their access:", "admitted"}};
 
     for (const struct line *l = lines; l < lines + ARRAY_LEN(lines); l++) {
         json_t *name, *names = json_object_get(reply, l->key);

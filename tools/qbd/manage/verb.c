@@ -74,7 +74,8 @@ static const struct option_row all_options[VERB_OPTIONS] = {
                    .choices = "storage|client|viewer|operator|site"},
     [VERB_LIFE] = {"life", "TIME", .help = "Let the token expire after TIME",
                    .duration_ns = &numbers.life_ns, .min = NS_PER_S},
-    [VERB_HOST] = {"name", "HOST", .help = "Admit only a host or site with this name"},
+    [VERB_HOST] = {"name", "NAME",
+                   .help = "Admit only this host or site, or name a program's token"},
     [VERB_EVERY] = {"every", "TIME", .help = "Take a snapshot this often, such as 15m, 1h or 7d"},
     [VERB_AT] = {"at", "HH:MM",
                  .help = "Run at this time of day, in UTC or as in '02:00 Europe/Berlin'"},
@@ -108,7 +109,7 @@ static const struct option_row all_options[VERB_OPTIONS] = {
                              "suffix of FILE)",
                      .choices = IMAGE_FORMATS},
     [VERB_ALLOW_SHORT] = {"allow-short",
-                          .help = "Accept an image that is shorter than its contents say"},
+                          .help = "Accept a size that is smaller than the contents say"},
     [VERB_FOLLOW_BACKING] = {"follow-backing",
                              .help = "Also read the other files that the image names"},
     [VERB_ACCESS_MODE] =
