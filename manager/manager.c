@@ -60,7 +60,7 @@ static void on_term_end(struct manager *m)
     scheduler_abort(m->scheduler);
     mirrors_abort(m->mirrors);
     observer_end(m);
-    json_object_clear(m->host_reports);
+    host_reports_clear(&m->host_reports);
     leftovers_clear(m);
 }
 
@@ -102,7 +102,6 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->outages = outage_watch_new(m);
     m->logins = logins_new();
     m->client_changes = json_object();
-    m->host_reports = json_object();
 
     leader_start(m);
     *ret = m;
@@ -153,7 +152,7 @@ void manager_free(struct manager *m)
     assert(!m->rpc);
 
     json_decref(m->client_changes);
-    json_decref(m->host_reports);
+    host_reports_clear(&m->host_reports);
     leftovers_clear(m);
     outage_watch_free(m->outages);
     logins_free(m->logins);

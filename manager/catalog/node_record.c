@@ -20,6 +20,7 @@ const struct field node_record_fields[] = {
     {FIELD("class", node_record, disk_class), .optional = true},
     {FIELD("replaced", node_record, is_replaced)},
     {FIELD("former", node_record, has_checked_former)},
+    {FIELD("unverified", node_record, has_unverified)},
     {FIELD_AS(FIELD_JSON_ARRAY, "stamps", node_record, stamps)},
     {FIELD_STRUCT_OF(drive_fields, "drive", node_record, drive)},
     {FIELD("incidents", node_record, n_incidents)},
@@ -28,32 +29,8 @@ const struct field node_record_fields[] = {
     {0},
 };
 
-struct node_record node_record_decode(const json_t *json)
-{
-    struct node_record record = {.exists = json != NULL};
-    fields_decode(node_record_fields, json, &record);
-    return record;
-}
-
-struct node_record node_record_get(const struct catalog *c, const char *key)
-{
-    return node_record_decode(catalog_get(c, NODE_KIND, key));
-}
-
-bool node_record_next(const struct catalog *c, struct catalog_cursor *at, struct node_record *ret)
-{
-    *ret = node_record_decode(catalog_next(c, NODE_KIND, at));
-    return ret->exists;
-}
-
-json_t *node_record_changes(const struct catalog *c, const char *key,
-                            const struct node_record *record)
-{
-    struct node_record stored = node_record_get(c, key);
-    return fields_diff(node_record_fields, &stored, record);
-}
-
-int node_record_save(struct catalog *c, const char *key, const struct node_record *record)
-{
-    return catalog_update(c, NODE_KIND, key, node_record_changes(c, key, record));
-}
+DEFINE_RECORD_DECODE(node)
+DEFINE_RECORD_GET(node, NODE_KIND)
+DEFINE_RECORD_NEXT(node, NODE_KIND)
+DEFINE_RECORD_CHANGES(node)
+DEFINE_RECORD_SAVE(node, NODE_KIND)

@@ -30,6 +30,7 @@ struct node_record {
     /* For a disk: the leader's observations (manager/control/disk.c). */
     bool is_replaced;        /* M18: a disk that has gone back in time has taken its place. */
     bool has_checked_former; /* M18: the leader has judged the identity that the disk had before. */
+    bool has_unverified;     /* V7: it has a former member whose verification has not ended. */
     json_t *stamps;          /* M17: an array with a catalog_stamp_encode() for each shard. */
     struct node_drive drive;
     uint64_t n_incidents;

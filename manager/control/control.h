@@ -203,6 +203,7 @@ struct managed_disk {
         uint64_t room_ns[INVENTORY_SHARDS_MAX];
     } trash;
     uint64_t stamps_saved_ns;
+    uint64_t unverified_ns;  /* When it last had a former member without evidence, or 0. */
     uint64_t former_seen_ns; /* When it first reported a former identity that is not checked yet. */
 };
 
@@ -295,7 +296,7 @@ struct manager {
     struct pki_authority authority; /* As in struct manager_options. */
     json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
     struct leftovers leftovers;
-    json_t *host_reports; /* As in struct health_input. */
+    struct host_reports host_reports;
     struct server server;
     struct timer close_timer;
     void (*on_closed)(void *user); /* Set while the manager closes. */

@@ -9,6 +9,7 @@
 #include "manager/history/events.h"
 
 /* A shorter recovery does not restart heal-after. */
+#define UNVERIFIED_GAP_NS (5 * NS_PER_S)
 #define RELAPSE_NS (60 * NS_PER_S)
 #define LIMIT_BRIEF_NS (10 * NS_PER_S)
 #define LIMIT_MIN_NS (60 * NS_PER_S)
@@ -299,6 +300,23 @@ static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hi
     limit->until_ns = now_ns + limit->period_ns;
 }
 
+/* V7: a leader that never hears this disk cannot see its former members. The mark outlasts a short
+ * gap, so that a series of moves costs the catalog only two writes. */
+static void save_unverified(struct manager *m, const struct inventory_node *disk,
+                            const struct managed_disk *d)
+{
+    uint64_t now_ns = manager_now(m);
+    bool has_some = d->unverified_ns && now_ns - d->unverified_ns < UNVERIFIED_GAP_NS;
+    bool has_none = !has_some && inventory_listed_ns(disk) != 0 &&
+                    now_ns - m->term.started_ns >= UNVERIFIED_GAP_NS;
+
+    struct node_record record = node_record(m, &disk->node.identity);
+    if (record.has_unverified ? has_none : has_some) {
+        record.has_unverified = has_some;
+        node_save(m, &disk->node, &record);
+    }
+}
+
 static void watch_disk(struct manager *m, const struct inventory_node *disk, struct managed_disk *d)
 {
     const struct uuid *identity = &disk->node.identity;
@@ -319,6 +337,8 @@ static void watch_disk(struct manager *m, const struct inventory_node *disk, str
         node_remove(m, identity);
     }
 
+    if (!inventory_is_removed(disk))
+        save_unverified(m, disk, d);
     check_incidents(m, disk, d);
     follow_judgment(m, disk, d);
 }

@@ -289,6 +289,10 @@ void evidence_collect(struct managed_group *g)
         if (!rule_member_obeys(former[i]))
             g->evidence->silent |= mask_of(g->evidence, former[i]);
         cover_later_writes(g->evidence, former[i]);
+
+        struct term *term = &g->volume->manager->term;
+        if (evidence_is_missing(g, former[i]) && former[i]->disk->index < term->n_disks)
+            term->disks[former[i]->disk->index].unverified_ns = manager_now(g->volume->manager);
     }
 
     ask_copies(g);

@@ -41,11 +41,6 @@ static bool is_silent_since(const struct health_input *in, uint64_t ns)
     return in->now_ns > ns + SILENT_NS;
 }
 
-static uint64_t received_ns(json_t *report)
-{
-    return (uint64_t)json_number_or(report, "received_ns", 0);
-}
-
 /* Returns true for a storage host. The managers do not poll the front end of a client host. */
 static bool has_polled_frontend(const struct health_input *in, const char *host)
 {
@@ -58,7 +53,7 @@ static bool has_polled_frontend(const struct health_input *in, const char *host)
 
 static bool sends_no_reports(const struct health_input *in, const char *host)
 {
-    uint64_t heard_ns = received_ns(json_object_get(in->host_reports, host));
+    uint64_t heard_ns = host_reports_find(&in->host_reports, host)->received_ns;
     return is_silent_since(in, max_u64(heard_ns, in->leading_since_ns));
 }
 
@@ -103,9 +98,8 @@ static void set_state(struct attachment_states *all, const char *host, const cha
 /* Records the state that a front end or a host has reported, if the label accepts its token. The
  * state "fenced" needs no valid token, but replaces no other state. */
 static void take_state(struct attachment_states *all, const struct label *label, const char *host,
-                       const char *token_text, const char *state)
+                       uint64_t token, const char *state)
 {
-    uint64_t token = strtoull(token_text ? token_text : "", NULL, 16);
     if (label_accepts_token(label, token))
         set_state(all, host, state, label_find_token(label, token, NULL));
     else if (strcmp(state, "fenced") == 0 && !find_state(all, host))
@@ -120,35 +114,28 @@ static bool may_report(const struct health_input *in, const struct label *label,
            has_polled_frontend(in, host);
 }
 
-static bool has_foreign_token(const struct label *label, const char *host, json_t *reported)
+static bool has_foreign_token(const struct label *label, const char *host, uint64_t token)
 {
     struct host_token owner;
-    return label_find_token(label, strtoull(json_text_or(reported, "token", ""), NULL, 16),
-                            &owner) &&
-           strcmp(owner.host, host) != 0;
+    return label_find_token(label, token, &owner) && strcmp(owner.host, host) != 0;
 }
 
 static void take_host_reports(const struct health_input *in, const struct inventory_group *g,
                               json_t *writers, struct attachment_states *all)
 {
-    const char *host;
-    json_t *report;
-    char id[24];
-    snprintf(id, sizeof id, "%" PRIu64, g->id);
-
-    json_object_foreach(in->host_reports, host, report) {
-        json_t *attachment = json_object_get(json_object_get(report, "volumes"), id);
-        const char *state = json_text_or(attachment, "state", "");
-        if (!attachment || !may_report(in, &g->membership.label, host) ||
-            has_foreign_token(&g->membership.label, host, attachment))
+    const struct label *label = &g->membership.label;
+    for (size_t i = 0; i < in->host_reports.n; i++) {
+        const struct host_report *report = &in->host_reports.at[i];
+        const struct reported_attachment *a = host_report_attachment(report, g->id);
+        const char *host = report->host;
+        if (!a || !may_report(in, label, host) || has_foreign_token(label, host, a->token))
             continue;
 
         /* The front ends were polled a moment ago. If they list a writer, "idle" is outdated. */
-        bool is_outdated = is_silent_since(in, received_ns(report)) ||
-                           (json_object_get(writers, host) && strcmp(state, "idle") == 0);
+        bool is_outdated = is_silent_since(in, report->received_ns) ||
+                           (json_object_get(writers, host) && strcmp(a->state, "idle") == 0);
         if (!is_outdated)
-            take_state(all, &g->membership.label, host, json_text_or(attachment, "token", ""),
-                       state);
+            take_state(all, label, host, a->token, a->state);
     }
 }
 
@@ -168,7 +155,7 @@ struct attachment_states health_attachments(const struct health_input *in,
     json_t *token;
     const char *host;
     json_object_foreach(writers, host, token)
-        take_state(&all, label, host, json_string_value(token), "connected");
+        take_state(&all, label, host, strtoull(json_text(writers, host), NULL, 16), "connected");
     take_host_reports(in, g, writers, &all);
 
     for (size_t i = 0; i < all.n; i++) {

@@ -12,6 +12,8 @@
 #include "base/proto/table.h"
 #include "manager/health/common/disk_judgment.h"
 #include "manager/health/common/host_record.h"
+#include "manager/health/common/host_report.h"
+#include "manager/health/common/mirror_status.h"
 #include "manager/health/common/problems.h"
 
 /* A live volume of the catalog that no disk reports. */
@@ -115,7 +117,7 @@ struct health_input {
     uint32_t n_kept;
     uint32_t n_verifying; /* The former members that only wait for a verification. */
     uint32_t n_orphans, n_orphan_pins;
-    json_t *mirrors;   /* An array of Mirror (openapi.json). */
+    struct mirror_statuses mirrors;
     json_t *schedules; /* An array of SCHEDULE (openapi.json), whose figures the metrics pass on. */
     bool knows_schedules; /* The next four fields are set. */
     uint32_t n_schedules;
@@ -123,9 +125,9 @@ struct health_input {
     uint32_t n_faults;
     const char *expiry_error; /* Why the backups of a destroyed volume stay, or NULL. */
     bool expects_backups;     /* The default schedule has a target. */
-    json_t *host_reports;     /* A host -> its HostReport (openapi.json), with `received_ns`. */
-    json_t *late_hosts;       /* The names of the storage hosts that may lack a removal. */
-    json_t *host_records;     /* A host -> its record, for host_record_decode(). */
+    struct host_reports host_reports;
+    json_t *late_hosts;   /* The names of the storage hosts that may lack a removal. */
+    json_t *host_records; /* A host -> its record, for host_record_decode(). */
     bool backups_are_paused;
     struct leftovers leftovers;
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is

@@ -207,13 +207,11 @@ static void check_configured_address(const struct inventory_node *n, struct prob
 static void check_renewer_runs(const struct health_input *in, const struct inventory_node *n,
                                struct problems *p)
 {
-    json_t *report = json_object_get(in->host_reports, n->node.host);
-    uint64_t since_ns = max_u64((uint64_t)json_number_or(report, "received_ns", 0), n->changed_ns);
-    bool is_missing =
-        json_object_get(report, "is_missing") ||
-        (json_object_get(report, "findings") && in->now_ns > since_ns + HOST_REPORT_MISSING_NS);
+    const struct host_report *report = host_reports_find(&in->host_reports, n->node.host);
+    uint64_t since_ns = max_u64(report->received_ns, n->changed_ns);
+    bool has_stopped = report->has_findings && in->now_ns > since_ns + HOST_REPORT_MISSING_NS;
 
-    if (is_missing)
+    if (report->is_missing || has_stopped)
         problems_add(
             p, HEALTH_WARNING, "renewal_fails", n->node.host,
             health_advice_for_daemons(
@@ -223,60 +221,60 @@ static void check_renewer_runs(const struct health_input *in, const struct inven
             "will not be renewed");
 }
 
-static void check_host_report(const struct health_input *in, const char *host, json_t *report,
+static bool is_fresh(const struct health_input *in, const struct host_report *report)
+{
+    return in->now_ns <= report->received_ns + HOST_REPORT_FRESH_NS;
+}
+
+static void check_host_report(const struct health_input *in, const struct host_report *report,
                               struct problems *p)
 {
-    json_t *findings = json_object_get(report, "findings");
-    uint64_t found_ns = (uint64_t)json_number_or(report, "received_ns", 0);
-    if (json_object_size(findings) == 0 || in->now_ns > found_ns + HOST_REPORT_FRESH_NS ||
-        book_host_is_removed(in->inventory->book, host))
+    const char *host = report->host;
+    if (!is_fresh(in, report) || book_host_is_removed(in->inventory->book, host))
         return;
 
-    check_failed_ports(in, host, json_object_get(findings, FINDING_PORTS), found_ns, p);
-    add_state_error(host, json_text_or(findings, FINDING_STATE, NULL), p);
+    check_failed_ports(in, host, report->ports, report->received_ns, p);
+    add_state_error(host, *report->state ? report->state : NULL, p);
 
-    if (json_object_get(findings, FINDING_RENEWAL))
+    if (*report->renewal)
         problems_add(p, HEALTH_WARNING, "renewal_fails", host,
                      "Remove that cause before the certificate expires. `qbd cluster renew` on "
                      "that host tries again at once.",
-                     "this host cannot renew its certificate: %s",
-                     json_text_or(findings, FINDING_RENEWAL, ""));
+                     "this host cannot renew its certificate: %s", report->renewal);
 
-    if (json_object_get(findings, FINDING_KEY))
+    if (*report->key)
         problems_add(p, HEALTH_WARNING, "renewal_fails", host,
                      "Run `qbd cluster renew` as root on that host.",
                      "this host cannot install its operator key, so its daemons may still have an "
                      "operator's rights: %s",
-                     json_text_or(findings, FINDING_KEY, ""));
+                     report->key);
 }
 
 /* Only the report of the disk's own host counts. */
-static const char *finding_of_drive(const struct health_input *in,
-                                    const struct inventory_node *disk, const char *key)
+static const struct host_report *report_about(const struct health_input *in,
+                                              const struct inventory_node *disk)
 {
-    json_t *report = json_object_get(in->host_reports, disk->node.host);
-    if (in->now_ns > (uint64_t)json_number_or(report, "received_ns", 0) + HOST_REPORT_FRESH_NS)
-        return NULL;
-    return json_text_or(json_object_get(json_object_get(report, "findings"), key), disk->node.name,
-                        NULL);
+    static const struct host_report none;
+    const struct host_report *report = host_reports_find(&in->host_reports, disk->node.host);
+    return is_fresh(in, report) ? report : &none;
 }
 
 const char *host_checks_unmounted_drive(const struct health_input *in,
                                         const struct inventory_node *disk)
 {
-    return finding_of_drive(in, disk, FINDING_UNMOUNTED);
+    return json_text_or(report_about(in, disk)->unmounted, disk->node.name, NULL);
 }
 
 const char *host_checks_failed_drive(const struct health_input *in,
                                      const struct inventory_node *disk)
 {
-    return finding_of_drive(in, disk, FINDING_FAILED);
+    return json_text_or(report_about(in, disk)->failed, disk->node.name, NULL);
 }
 
 static void check_drive_is_unique(const struct health_input *in, const struct inventory_node *disk,
                                   struct problems *p)
 {
-    const char *text = finding_of_drive(in, disk, FINDING_CLONED);
+    const char *text = json_text_or(report_about(in, disk)->cloned, disk->node.name, NULL);
     if (text && !inventory_is_removed(disk))
         problems_add(p, HEALTH_WARNING, "drive_cloned", disk->node.name,
                      "Disconnect the copy, or erase it with `wipefs --all`. If both names lead to "
@@ -287,8 +285,6 @@ static void check_drive_is_unique(const struct health_input *in, const struct in
 void host_checks_check(const struct health_input *in, struct problems *p)
 {
     const struct inventory_node *n;
-    const char *host;
-    json_t *report;
 
     for (uint32_t i = 0; i < in->inventory->disks.n; i++)
         check_drive_is_unique(in, in->inventory->disks.at[i], p);
@@ -301,6 +297,6 @@ void host_checks_check(const struct health_input *in, struct problems *p)
         check_renewer_runs(in, n, p);
     }
 
-    json_object_foreach(in->host_reports, host, report)
-        check_host_report(in, host, report, p);
+    for (size_t i = 0; i < in->host_reports.n; i++)
+        check_host_report(in, &in->host_reports.at[i], p);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Finds the problems of where the managers and the hosts run (docs/guide/rescue.md). */
+#include "base/rpc/findings.h"
 #include "manager/health/health_internal.h"
 
-#include "base/rpc/findings.h"
 #include "base/rpc/principal.h"
 #include "base/util/uuid.h"
 #include "manager/health/host_checks.h"
@@ -82,8 +82,8 @@ bool health_knows_managers(const struct book *book, const struct host_record *ho
 
 static void check_client_host(const struct health_input *in, const char *host, struct problems *p)
 {
-    json_t *report = json_object_get(in->host_reports, host);
-    const char *failure = json_text(json_object_get(report, "findings"), FINDING_BOOK);
+    const struct host_report *report = host_reports_find(&in->host_reports, host);
+    const char *failure = report->book;
     struct advice advice = advice_format(
         "Start the managers that are down, and the daemons of %s. If that does not "
         "help, " DO_RECONNECT " there. On a storage host, `qbd host show HOST` prints both values "
@@ -95,7 +95,7 @@ static void check_client_host(const struct health_input *in, const char *host, s
         problems_add(p, HEALTH_WARNING, "address_book_outdated", host, advice.s,
                      "this client host has not followed a change of the managers, so it may trust "
                      "removed hosts and find no manager");
-    else if (*failure && in->now_ns <= json_count(report, "received_ns") + HOST_REPORT_FRESH_NS)
+    else if (*failure && in->now_ns <= report->received_ns + HOST_REPORT_FRESH_NS)
         problems_add(p, HEALTH_WARNING, "address_book_outdated", host, advice.s,
                      "this client host learns of no new or removed hosts: %.*s",
                      (int)strcspn(failure, ";"), failure);

@@ -229,7 +229,8 @@ json_t *health_status(const struct health_input *in)
     json_put_text(status, "cluster", uuid_format(book_cluster(in->inventory->book), id));
     json_object_set_new(status, "leader", json_text_or_null(in->leader ? in->leader : ""));
     totals_encode(in, &t, status);
-    json_object_set(status, "mirrors", in->mirrors);
+    if (in->leader)
+        json_object_set_new(status, "mirrors", mirror_statuses_encode(&in->mirrors));
     health_add_versions(in, status);
     json_object_set_new(status, "notes", notes_describe(in, &t));
 

@@ -22,10 +22,10 @@ static bool is_older(const char *version, const char *other)
     return suffix && (!other_suffix || strverscmp(suffix, other_suffix) < 0);
 }
 
-/* Records the version in `source` if it is the oldest of its host so far. */
-static void take_version(json_t *versions, const char *host, const json_t *source)
+/* Records the version if it is the oldest of its host so far. */
+static void take_version(json_t *versions, const char *host, const char *version)
 {
-    const char *version = json_text(source, "version"), *known = json_text_or(versions, host, NULL);
+    const char *known = json_text_or(versions, host, NULL);
 
     /* The text may come from a client host, and is shown on an operator's terminal. */
     size_t length = strspn(version, VERSION_CHARACTERS);
@@ -37,17 +37,19 @@ static void take_version(json_t *versions, const char *host, const json_t *sourc
 json_t *health_host_versions(const struct health_input *in)
 {
     const struct inventory_nodes *roles[] = {&in->inventory->frontends, &in->inventory->managers};
-    json_t *versions = json_object(), *report;
-    const char *host;
+    json_t *versions = json_object();
 
     for (size_t r = 0; r < ARRAY_LEN(roles); r++)
         for (uint32_t i = 0; i < roles[r]->n; i++)
             if (!inventory_is_removed(roles[r]->at[i]))
-                take_version(versions, roles[r]->at[i]->node.host, roles[r]->at[i]->status.json);
+                take_version(versions, roles[r]->at[i]->node.host,
+                             json_text(roles[r]->at[i]->status.json, "version"));
 
-    json_object_foreach(in->host_reports, host, report)
-        if (!book_host_is_removed(in->inventory->book, host))
-            take_version(versions, host, report);
+    for (size_t i = 0; i < in->host_reports.n; i++) {
+        const struct host_report *report = &in->host_reports.at[i];
+        if (!book_host_is_removed(in->inventory->book, report->host))
+            take_version(versions, report->host, report->version);
+    }
     return versions;
 }
 

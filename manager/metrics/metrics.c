@@ -67,8 +67,13 @@ static void put_cluster(struct page *p)
     json_array_foreach(json_object_get(status, "problems"), i, problem) {
         struct metric_labels code =
             metrics_label(&p->cluster, "code", json_text_or(problem, "code", ""));
-        put_with(p, METRIC_PROBLEM, &code, "subject", json_text_or(problem, "subject", ""),
-                 level_at(problem, "level"));
+        struct metric_labels labels =
+            metrics_label(&code, "subject", json_text(problem, "subject"));
+        put(p, METRIC_PROBLEM, &labels, level_at(problem, "level"));
+
+        /* A message changes often, so it has its own series, which no alert has to wait for. */
+        labels = metrics_long_label(&labels, "message", json_text(problem, "message"));
+        put(p, METRIC_PROBLEM_INFO, &labels, 1);
     }
 
     put_table(p, METRICS_CLUSTER, &p->cluster, status);
@@ -172,6 +177,8 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     problems_free(&scratch);
 
     json_t *described = health_volume(p->in, g, true);
+    put_with(p, METRIC_VOLUME_INFO, &labels, "class", g->membership.label.disk_class, 1);
+    put(p, METRIC_VOLUME_IN_TRASH, &labels, label_is_in_trash(&g->membership.label));
     put(p, METRIC_VOLUME_HEALTH, &labels, v.level);
     put_table(p, METRICS_VOLUME, &labels, described);
     json_decref(described);
@@ -259,18 +266,19 @@ static void put_schedules(struct page *p, bool ok, uint32_t *n)
 /* The first volume stands for its mirror, because the whole list may be too long for a label. */
 static void put_mirrors(struct page *p)
 {
-    size_t i;
-    json_t *m;
-    json_array_foreach(p->in->mirrors, i, m) {
-        if (has_text(m, "role", "primary") && !*json_text(m, "id"))
+    for (size_t i = 0; i < p->in->mirrors.n; i++) {
+        const struct mirror_status *m = &p->in->mirrors.at[i];
+        if (m->side == SIDE_PRIMARY && !*m->id)
             continue; /* It has only unreadable ranges, and no mirror. */
 
-        const char *first = json_string_value(json_array_get(json_object_get(m, "volumes"), 0));
-        struct metric_labels labels = metrics_label(&p->cluster, "volume", first);
-        labels = metrics_label(&labels, "site", json_text(m, "site"));
+        struct metric_labels labels =
+            metrics_label(&p->cluster, "volume", mirror_status_first_volume(m));
+        labels = metrics_label(&labels, "site", m->site);
         put(p, METRIC_MIRROR_OK, &labels,
-            !has_text(m, "state", "behind") && !has_text(m, "state", "two_primaries"));
-        put_table(p, METRICS_MIRROR, &labels, m);
+            m->condition != MIRROR_IS_BEHIND && m->condition != MIRROR_HAS_TWO_PRIMARIES);
+
+        json_auto_t *encoded = mirror_status_encode(m);
+        put_table(p, METRICS_MIRROR, &labels, encoded);
     }
 }
 
@@ -286,7 +294,9 @@ static void put_disk(struct page *p, const struct inventory_node *n)
 
     struct metric_labels info =
         metrics_label(&labels, "identity", uuid_format(&n->node.identity, id));
+    const char *disk_class = p->in->disks ? p->in->disks[n->index].disk_class : NULL;
     info = metrics_label(&info, "host", n->node.host);
+    info = metrics_label(&info, "class", disk_class ? disk_class : "");
     put_with(p, METRIC_REPLICA_INFO, &info, "version", json_text_or(n->status.json, "version", ""),
              1);
 

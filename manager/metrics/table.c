@@ -247,6 +247,10 @@ static const struct metric_row session_rows[] = {
     GAUGE("qbd_frontend_volume_requests", "requests", PLAIN, "Requests in progress."),
     COUNTER("qbd_frontend_volume_requests_failed_total", "requests_failed", PLAIN,
             "Requests that failed."),
+    COUNTER("qbd_frontend_volume_read_bytes_total", "read_bytes", PLAIN,
+            "Data that the clients of this front end have read from the volume."),
+    COUNTER("qbd_frontend_volume_written_bytes_total", "written_bytes", PLAIN,
+            "Data that the clients of this front end have written to the volume."),
     COUNTER("qbd_frontend_volume_throttled_seconds_total", "throttled_us", MICRO,
             "Time during which a request waited for the volume's limit. Absent if there is no "
             "limit."),
@@ -309,6 +313,11 @@ const struct metric_family metrics_computed[METRICS_COMPUTED] = {
     [METRIC_PROBLEM] =
         {"qbd_problem", "gauge",
          "1 for a warning and 2 for an error. Each problem in qbd status has one series."},
+    [METRIC_PROBLEM_INFO] = {"qbd_problem_info", "gauge",
+                             "Always 1. The message label has the problem's text in qbd status."},
+    [METRIC_VOLUME_INFO] = {"qbd_volume_info", "gauge",
+                            "Always 1. The class label gives the class of the volume's disks."},
+    [METRIC_VOLUME_IN_TRASH] = {"qbd_volume_in_trash", "gauge", "1 if the volume is in the trash."},
     [METRIC_REPLICA_STATE] =
         {"qbd_replica_state", "gauge",
          "Always 1. The state label gives the replica's state for this volume."},
@@ -336,8 +345,9 @@ const struct metric_family metrics_computed[METRICS_COMPUTED] = {
          "Volumes that have no series of their own, because there are too many volumes."},
     [METRIC_REPLICA_UP] = {"qbd_replica_up", "gauge",
                            "1 if the replica answered during this scrape."},
-    [METRIC_REPLICA_INFO] = {"qbd_replica_info", "gauge",
-                             "Always 1. The labels give the replica's identity, host and version."},
+    [METRIC_REPLICA_INFO] =
+        {"qbd_replica_info", "gauge",
+         "Always 1. The labels give the replica's identity, host, class and version."},
     [METRIC_REPLICA_FILL_RATIO] =
         {"qbd_replica_fill_ratio", "gauge",
          "Fill of the disk's fullest shard, in blocks or in region rows, from 0 to 1."},

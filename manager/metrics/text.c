@@ -12,12 +12,12 @@
 #include "base/util/json.h"
 #include "base/util/types.h"
 
-struct metric_labels metrics_label(const struct metric_labels *labels, const char *name,
-                                   const char *value)
+static struct metric_labels add_label(const struct metric_labels *labels, const char *name,
+                                      const char *value, size_t max_bytes)
 {
-    char escaped[2 * NAME_MAX_BYTES];
+    char escaped[2 * METRIC_LONG_VALUE_BYTES];
     size_t n = 0;
-    for (size_t i = 0; value[i] && i + 1 < NAME_MAX_BYTES; i++) {
+    for (size_t i = 0; value[i] && i + 1 < max_bytes; i++) {
         unsigned char c = (unsigned char)value[i];
         if (c == '\\' || c == '"')
             escaped[n++] = '\\';
@@ -30,6 +30,18 @@ struct metric_labels metrics_label(const struct metric_labels *labels, const cha
                        labels->text[0] ? "," : "", name, escaped);
     assert(len > 0 && (size_t)len < sizeof more.text);
     return more;
+}
+
+struct metric_labels metrics_label(const struct metric_labels *labels, const char *name,
+                                   const char *value)
+{
+    return add_label(labels, name, value, NAME_MAX_BYTES);
+}
+
+struct metric_labels metrics_long_label(const struct metric_labels *labels, const char *name,
+                                        const char *value)
+{
+    return add_label(labels, name, value, METRIC_LONG_VALUE_BYTES);
 }
 
 void metrics_sample(struct metrics_text *t, const struct metric_family *m,

@@ -6,7 +6,8 @@
 
 #include <jansson.h>
 
-#define METRIC_LABELS_MAX 5
+#define METRIC_LABELS_MAX 6
+#define METRIC_LONG_VALUE_BYTES 240
 
 struct metric_family {
     const char *name, *type, *help;
@@ -25,6 +26,9 @@ struct metrics_text {
 /* Returns these labels and one more. The value may have any bytes, and is cut after 63 of them. */
 struct metric_labels metrics_label(const struct metric_labels *labels, const char *name,
                                    const char *value);
+/* Likewise for a sentence, which may have METRIC_LONG_VALUE_BYTES. It counts as three labels. */
+struct metric_labels metrics_long_label(const struct metric_labels *labels, const char *name,
+                                        const char *value);
 /* Adds a sample, unless the page has that series already. */
 void metrics_sample(struct metrics_text *t, const struct metric_family *m,
                     const struct metric_labels *labels, double value);

@@ -234,10 +234,9 @@ static void end_order(struct mirrors *all, struct mirror_record *record, const c
 {
     struct manager *m = all->manager;
     bool promotes = record->order == ORDER_PROMOTE;
-    json_auto_t *shown = mirror_describe(all, record);
     struct why text;
     why_set(&text, "the %s of %s has %s%s", promotes ? "promotion" : "demotion",
-            json_text(shown, "name"), *error ? "failed: " : "finished", error);
+            mirror_name(all, record).s, *error ? "failed: " : "finished", error);
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = *error ? "warning" : "info",
                                .code = "mirror_order_ended",
@@ -565,133 +564,102 @@ static bool is_all_paused(const struct mirror_volumes *volumes)
     return volumes->n == 0 && !volumes->missing;
 }
 
-/* The last clients of a demoted volume may have overwritten the ranges, so they are unknown until
- * its next round or promotion. */
-static void add_unreadable(const struct managed_volume *v, const char *name, json_t *all)
+static void judge_members(const struct manager *m, const struct mirror_record *record,
+                          const struct mirror_volumes *volumes, struct mirror_status *status)
 {
-    json_t *range;
-    size_t i;
-    if (managed_label(v)->mirror_role == MIRROR_DEMOTED)
-        return;
-    json_array_foreach(mirror_lost_ranges(v), i, range)
-        json_array_append_new(all, json_pack("{ss sI sI}", "volume", name, "offset",
-                                             (json_int_t)json_count(range, "offset"), "length",
-                                             (json_int_t)json_count(range, "length")));
-}
-
-static json_t *describe_volumes(const struct manager *m, const struct mirror_record *record,
-                                const struct mirror_volumes *volumes)
-{
-    char list[MIRROR_VOLUMES_MAX * NAME_MAX_BYTES + 1] = "";
-    json_t *names = json_array(), *diverged = json_array(), *missing = json_array();
-    json_t *paused = json_array(), *unreadable = json_array(), *id;
     const char *name;
-
+    json_t *id;
     json_object_foreach(record->volumes, name, id) {
         const struct managed_volume *v = mirror_volume(m, record, name);
         const struct managed_volume *deleted = mirror_deleted_volume(m, record, name);
-        /* Another volume may have the former name of a deleted one. */
-        const char *shown = deleted ? managed_name(deleted) : name;
         bool is_paused = deleted || (v && mirror_has_left_behind(record, v));
-        size_t len = strlen(list);
+        /* The last clients of a demoted volume may have overwritten the ranges, so they are unknown
+         * until its next round or promotion. */
+        bool knows_ranges = v && managed_label(v)->mirror_role != MIRROR_DEMOTED;
+        const json_t *ranges = knows_ranges ? mirror_lost_ranges(v) : NULL;
+        if (status->n_members == MIRROR_VOLUMES_MAX)
+            break;
 
-        if (is_paused)
-            json_array_append_new(paused, json_string(shown));
-        if (!is_paused || is_all_paused(volumes)) {
-            snprintf(list + len, sizeof list - len, "%s%s", len ? "," : "", shown);
-            json_array_append_new(names, json_string(shown));
-        }
-
-        if (!v && !deleted)
-            json_array_append_new(missing, json_string(shown));
-        if (v)
-            add_unreadable(v, shown, unreadable);
-
-        for (unsigned i = 0; v && i < table_n_rows(v->snapshots); i++)
-            if (v->snapshots->row[i].owner == MIRROR_OWNER_DIVERGED && v->snapshots->row[i].name[0])
-                json_add_unique(diverged, json_string(v->snapshots->row[i].name));
+        status->member[status->n_members++] = (struct mirror_member){
+            /* Another volume may have the former name of a deleted one. */
+            .name = deleted ? managed_name(deleted) : name,
+            .is_listed = !is_paused || is_all_paused(volumes),
+            .is_paused = is_paused,
+            .is_missing = !v && !deleted,
+            .snapshots = v ? v->snapshots : NULL,
+            .lost_ranges = ranges,
+            .first_lost_offset = json_count(json_array_get(ranges, 0), "offset"),
+            .first_lost_bytes = json_count(json_array_get(ranges, 0), "length")};
     }
 
-    const char *role = has_mixed_roles(volumes)              ? "mixed"
-                       : volumes->roles == ROLE_BIT(PRIMARY) ? "primary"
-                       : volumes->roles == ROLE_BIT(DEMOTED) ? "demoted"
-                       : volumes->n + volumes->n_alone       ? "secondary"
-                                                             : "unknown";
-    return json_pack("{ss so ss so so so so}", "name", list, "volumes", names, "role", role,
-                     "diverged_snapshots", diverged, "missing_volumes", missing, "paused_volumes",
-                     paused, "unreadable_ranges", unreadable);
+    status->side = has_mixed_roles(volumes)              ? SIDE_MIXED
+                   : volumes->roles == ROLE_BIT(PRIMARY) ? SIDE_PRIMARY
+                   : volumes->roles == ROLE_BIT(DEMOTED) ? SIDE_DEMOTED
+                   : volumes->n + volumes->n_alone       ? SIDE_SECONDARY
+                                                         : SIDE_UNKNOWN;
 }
 
-/* Returns why the mirror makes no progress, or null. */
-static json_t *find_cause(const struct manager *m, const struct mirror_record *record,
-                          const struct mirror_state *s, unsigned roles, bool is_behind)
+/* Returns -1 and says why if the mirror makes no progress. */
+static int find_cause(const struct manager *m, const struct mirror_record *record,
+                      const struct mirror_state *s, unsigned roles, bool is_behind, struct why *why)
 {
     const char *site = record->site, *error = record->error;
     bool sends = roles == ROLE_BIT(PRIMARY) || (roles == ROLE_BIT(DEMOTED) && !s->peer_is_primary);
     bool is_active = s->active_ns && manager_now(m) - s->active_ns < EVERY_DEFAULT_S * NS_PER_S;
 
     if (record->order == ORDER_UNKNOWN)
-        return json_string("a later version of qbd has given its order; upgrade the managers");
+        return why_set(why, "a later version of qbd has given its order; upgrade the managers");
     /* A large round may take hours, and may then fail for the same reason. */
     if (*error && s->turn.is_large && is_active)
-        return json_sprintf("a round is fetching data; the one before it has failed: %s", error);
+        return why_set(why, "a round is fetching data; the one before it has failed: %s", error);
     if (*error && (roles != ROLE_BIT(PRIMARY) || record->order != ORDER_NONE))
-        return json_string(error);
+        return why_set(why, "%s", error);
 
     if (!*site)
-        return json_string("it is a secondary without a mirror; add its mirror, promote it by "
-                           "force, or delete it");
+        return why_set(why, "it is a secondary without a mirror; add its mirror, promote it by "
+                            "force, or delete it");
     if (sends && *record->peer_error)
-        return json_sprintf("site %s reports: %s", site, record->peer_error);
+        return why_set(why, "site %s reports: %s", site, record->peer_error);
     if (!sends && !site_record_get(m->term.catalog, site).exists)
-        return json_sprintf("this cluster has no token for site %s; run `qbd site add`", site);
+        return why_set(why, "this cluster has no token for site %s; run `qbd site add`", site);
 
     if (!is_behind)
-        return json_null();
+        return 0;
     if (is_active) /* The rounds may be too slow, or may only be catching up after an outage. */
-        return json_string("a round is making progress; if the mirror stays behind, raise its "
-                           "interval, or the site's rate");
-    return json_sprintf(sends ? "site %s does not fetch the changes; run `qbd mirror list` there"
-                              : "no data arrives from site %s",
-                        site);
+        return why_set(why, "a round is making progress; if the mirror stays behind, raise its "
+                            "interval, or the site's rate");
+    return why_set(why,
+                   sends ? "site %s does not fetch the changes; run `qbd mirror list` there"
+                         : "no data arrives from site %s",
+                   site);
 }
 
 /* Without the time of a round, the age of the newest snapshots is the best estimate. */
-static json_t *estimate_age(const struct mirror_volumes *volumes, uint64_t now_s)
+static int64_t estimate_age(const struct mirror_volumes *volumes, uint64_t now_s)
 {
     uint64_t oldest_s = UINT64_MAX;
     for (unsigned i = 0; i < volumes->n; i++) {
         const struct snapshot_row *row = mirror_newest_row(volumes->at[i]->snapshots);
         oldest_s = row ? min_u64(oldest_s, row->created_at) : oldest_s;
     }
-    return oldest_s <= now_s ? json_integer((json_int_t)(now_s - oldest_s)) : json_null();
+    return oldest_s <= now_s ? (int64_t)(now_s - oldest_s) : -1;
 }
 
-/* Y14: returns why this primary could not follow the other site after a switch, or null. */
-static json_t *find_way_back_error(const struct manager *m, const struct mirror_record *record,
-                                   unsigned roles)
+/* Y14: says why this primary could not follow the other site after a switch. */
+static void find_way_back_error(const struct manager *m, const struct mirror_record *record,
+                                unsigned roles, struct why *why)
 {
-    const char *site = record->site;
     if (roles != ROLE_BIT(PRIMARY) || !record->synced_ms)
-        return json_null();
-    if (!site_record_get(m->term.catalog, site).exists)
-        return json_sprintf("this cluster has no token for site %s", site);
-    return json_text_or_null(record->is_one_way ? record->error : "");
-}
-
-/* Y10: the runs count the blocks that a promotion would have to undo. */
-static void add_undo(json_t *o, const struct mirror_record *record,
-                     const struct mirror_volumes *volumes)
-{
-    bool is_in_round = volumes->roles & ROLE_BIT(RECEIVING);
-    const json_t *memory = is_in_round ? record->memory : NULL;
-    json_put_count(o, "undo_need_bytes", json_count(memory, "trimmed"));
-    json_put_count(o, "undo_freed_bytes", json_count(memory, "written"));
+        return;
+    if (!site_record_get(m->term.catalog, record->site).exists)
+        why_set(why, "this cluster has no token for site %s", record->site);
+    else if (record->is_one_way)
+        why_set(why, "%s", record->error);
 }
 
 /* Y12: the state comes from the clock, because the last result stays good when nothing runs. */
-static json_t *describe(const struct manager *m, const struct mirror_record *record,
-                        const struct mirror_state *s)
+static struct mirror_status judge(const struct manager *m, const struct mirror_record *record,
+                                  const struct mirror_state *s)
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
     uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS, synced_ms = record->synced_ms;
@@ -708,40 +676,36 @@ static json_t *describe(const struct manager *m, const struct mirror_record *rec
     bool has_two_primaries =
         (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && knows_peer_role;
 
-    json_t *o = describe_volumes(m, record, &volumes);
-    json_object_set_new(o, "id", json_text_or_null(record->key));
-    json_object_set_new(o, "site", json_text_or_null(record->site));
-    json_put_text(o, "state",
-                  has_two_primaries ? "two_primaries"
-                  : is_paused       ? "paused"
-                  : is_behind       ? "behind"
-                  : is_starting     ? "starting"
-                                    : "ok");
+    /* Y10: the runs count the blocks that a promotion would have to undo. */
+    const json_t *memory = volumes.roles & ROLE_BIT(RECEIVING) ? record->memory : NULL;
+    struct mirror_status status = {.id = record->key,
+                                   .site = record->site,
+                                   .condition = has_two_primaries ? MIRROR_HAS_TWO_PRIMARIES
+                                                : is_paused       ? MIRROR_IS_PAUSED
+                                                : is_behind       ? MIRROR_IS_BEHIND
+                                                : is_starting     ? MIRROR_IS_STARTING
+                                                                  : MIRROR_IS_OK,
+                                   .order = record->order_name,
+                                   .order_error = record->order_error,
+                                   .lag_s = synced_ms && !is_paused ? (int64_t)lag_s : -1,
+                                   .every_s = every_s,
+                                   .round_bytes = record->round_bytes,
+                                   .received_bytes = record->received_bytes + s->run_bytes,
+                                   .undo_need_bytes = json_count(memory, "trimmed"),
+                                   .undo_freed_bytes = json_count(memory, "written")};
 
-    bool has_lag = synced_ms && !is_paused;
-    json_object_set_new(o, "lag_seconds", has_lag ? json_integer((json_int_t)lag_s) : json_null());
-
-    json_t *age;
     if (volumes.roles == ROLE_BIT(PRIMARY))
-        age = json_null();
-    else if (has_lag && volumes.roles != ROLE_BIT(DEMOTED))
-        age = json_integer((json_int_t)lag_s);
+        status.age_s = -1;
+    else if (status.lag_s >= 0 && volumes.roles != ROLE_BIT(DEMOTED))
+        status.age_s = status.lag_s;
     else
-        age = estimate_age(&volumes, now_ms / 1000);
-    json_object_set_new(o, "age_seconds", age);
+        status.age_s = estimate_age(&volumes, now_ms / 1000);
 
-    add_undo(o, record, &volumes);
-    json_put_count(o, "every_seconds", every_s);
-    json_put_count(o, "round_bytes", record->round_bytes);
-    json_put_count(o, "received_bytes", record->received_bytes + s->run_bytes);
-    json_object_set_new(o, "error",
-                        is_paused && !volumes.n_alone
-                            ? json_null()
-                            : find_cause(m, record, s, volumes.roles, is_behind));
-    json_object_set_new(o, "way_back_error", find_way_back_error(m, record, volumes.roles));
-    json_object_set_new(o, "order", json_text_or_null(record->order_name));
-    json_object_set_new(o, "order_error", json_text_or_null(record->order_error));
-    return o;
+    judge_members(m, record, &volumes, &status);
+    if (!is_paused || volumes.n_alone)
+        (void)find_cause(m, record, s, volumes.roles, is_behind, &status.error);
+    find_way_back_error(m, record, volumes.roles, &status.way_back_error);
+    return status;
 }
 
 /* Estimates what a round would write after a long outage. The history shows how much data the
@@ -762,13 +726,13 @@ static uint64_t estimate_outage_bytes(const struct managed_volume *v, struct inv
 
 /* The blocks of a round would distort the figures, so the earlier ones stay until it ends. *summary
  * is computed at its first use, and the caller frees it. */
-static void add_room(json_t *o, struct manager *m, const struct mirror_record *record,
-                     struct space_summary **summary)
+static struct mirror_room judge_room(struct manager *m, const struct mirror_record *record,
+                                     struct space_summary **summary)
 {
     struct mirror_state *s = mirror_state(m->mirrors, record);
     struct mirror_volumes volumes = mirror_volumes(m, record);
     if (volumes.n == 0 || (volumes.roles & ROLE_BIT(PRIMARY)))
-        return;
+        return (struct mirror_room){0};
 
     if (!(volumes.roles & ROLE_BIT(RECEIVING))) {
         *summary = *summary ? *summary : admission_summarize(m);
@@ -783,29 +747,38 @@ static void add_room(json_t *o, struct manager *m, const struct mirror_record *r
             s->room.outage_bytes += estimate_outage_bytes(volumes.at[i], space);
         }
     }
+    return s->room;
+}
 
-    if (!s->room.is_known)
-        return;
-    json_put_count(o, "room_bytes", s->room.room_bytes);
-    json_put_count(o, "outage_bytes", s->room.outage_bytes);
+struct mirror_name mirror_name(struct mirrors *all, const struct mirror_record *record)
+{
+    struct mirror_status status = judge(all->manager, record, mirror_state(all, record));
+    return mirror_status_name(&status);
 }
 
 json_t *mirror_describe(struct mirrors *all, const struct mirror_record *record)
 {
-    return describe(all->manager, record, mirror_state(all, record));
+    struct mirror_status status = judge(all->manager, record, mirror_state(all, record));
+    return mirror_status_encode(&status);
 }
 
-json_t *mirrors_describe(struct mirrors *all)
+static struct mirror_status *append(struct mirror_statuses *list, struct mirror_status status)
 {
-    const struct manager *m = all->manager;
+    list->at = must_realloc(list->at, (list->n + 1) * sizeof *list->at);
+    list->at[list->n] = status;
+    return &list->at[list->n++];
+}
+
+struct mirror_statuses mirrors_judge(struct mirrors *all)
+{
+    struct manager *m = all->manager;
     const struct managed_volume *v;
     struct mirror_record record;
-    json_t *list = json_array();
+    struct mirror_statuses list = {0};
     struct space_summary *summary = NULL;
     for (struct catalog_cursor at = {0}; mirror_record_next(m->term.catalog, &at, &record);) {
-        json_t *described = mirror_describe(all, &record);
-        add_room(described, all->manager, &record, &summary);
-        json_array_append_new(list, described);
+        struct mirror_status *status = append(&list, judge(m, &record, mirror_state(all, &record)));
+        status->room = judge_room(m, &record, &summary);
     }
     admission_summary_free(summary);
 
@@ -822,11 +795,14 @@ json_t *mirrors_describe(struct mirrors *all)
         if (!mirror_volume(m, &alone, managed_name(v)))
             continue;
 
+        struct mirror_status *status = append(&list, judge(m, &alone, &(struct mirror_state){0}));
+        status->member[0].name = managed_name(v); /* It outlives `volumes`. */
+
         /* A primary needs no mirror. It is listed only for its unreadable ranges. */
-        json_t *shown = describe(m, &alone, &(struct mirror_state){0});
-        if (is_primary)
-            json_object_update_new(shown, json_pack("{ss sn}", "state", "ok", "error"));
-        json_array_append_new(list, shown);
+        if (is_primary) {
+            status->condition = MIRROR_IS_OK;
+            status->error.text[0] = 0;
+        }
     }
     return list;
 }

@@ -12,12 +12,6 @@
 #define MIRROR_EVERY_MIN_S 5u
 #define MIRROR_EVERY_MAX_S 604800u
 
-/* The largest round that a secondary can take, and the round to expect after a long outage. */
-struct mirror_room {
-    bool is_known;
-    uint64_t room_bytes, outage_bytes;
-};
-
 struct mirror_error {
     char text[280];
 };
@@ -84,9 +78,11 @@ void mirror_count_failure(struct mirror_record *record);
 struct mirror_error mirror_error(const char *text);
 uint64_t mirror_every_s(const struct manager *m, const struct mirror_record *record);
 
-/* These functions return a Mirror (openapi.json), and an array of them. The array also has each
- * secondary, and each primary with unreadable ranges, that has no mirror. */
+struct mirror_name mirror_name(struct mirrors *all, const struct mirror_record *record);
+/* Returns a Mirror (openapi.json). */
 json_t *mirror_describe(struct mirrors *all, const struct mirror_record *record);
-json_t *mirrors_describe(struct mirrors *all);
+/* The result also has each secondary, and each primary with unreadable ranges, that has no mirror.
+ * The caller frees its array. */
+struct mirror_statuses mirrors_judge(struct mirrors *all);
 
 #endif

@@ -142,7 +142,7 @@ static bool needs_successor(const struct planner *p, const struct plan_group *g)
 
 /* Returns the copies whose successors may be on another class, if the group allows that. A copy
  * that has healed onto another class must also be able to leave a disk there. */
-static unsigned copies_to_heal(const struct planner *p, const struct plan_group *g)
+unsigned planner_copies_to_heal(const struct planner *p, const struct plan_group *g)
 {
     unsigned mask = 0;
     for (unsigned i = 0; i < g->n_voters; i++) {
@@ -156,12 +156,13 @@ static unsigned copies_to_heal(const struct planner *p, const struct plan_group 
 /* Only the loss of a voter leaves a group with two. */
 static bool needs_healing(const struct planner *p, const struct plan_group *g)
 {
-    return g->n_voters == 2 || copies_to_heal(p, g) != 0;
+    return g->n_voters == 2 || planner_copies_to_heal(p, g) != 0;
 }
 
 static bool successor_may_cross(const struct planner *p, const struct plan_group *g, unsigned voter)
 {
-    return g->class_id == 0 || (g->heals_on_any_class && (copies_to_heal(p, g) >> voter & 1));
+    return g->class_id == 0 ||
+           (g->heals_on_any_class && (planner_copies_to_heal(p, g) >> voter & 1));
 }
 
 /* Counts the broken placement rules among the voters that are not in `without`. */
@@ -523,8 +524,8 @@ static enum fit choose_learners(struct planner *p, struct search *s, enum space_
 
 /* Finds a disk for the learner that will replace this voter, and adds it to the step. A copy is
  * replaced by a copy, and a witness by a witness. */
-static enum fit find_successor(struct planner *p, const struct plan_group *g, unsigned voter,
-                               struct plan_step *step)
+enum fit planner_find_successor(struct planner *p, const struct plan_group *g, unsigned voter,
+                                struct plan_step *step)
 {
     const struct plan_member *m = &g->voter[voter];
     bool has_failed = leave_of(p, g, voter) == LEAVE_DEAD;
@@ -641,7 +642,7 @@ static bool replace_a_voter(struct planner *p, const struct plan_group *g)
             struct plan_step step = {.reason = reasons[r]};
             if (g->voter[i].state != PLAN_MEMBER_PROTECTED &&
                 reason_for_leaving(p, g, i) == reasons[r] &&
-                start_step(p, g, find_successor(p, g, i, &step), &step))
+                start_step(p, g, planner_find_successor(p, g, i, &step), &step))
                 return true;
         }
     }
@@ -739,8 +740,8 @@ static bool grow(struct planner *p, const struct plan_group *g, unsigned wanted)
 
 /* Returns the present obstacle, and says what the group's class has to do with it. `lost` is a
  * mask of the copies that healing has to replace. */
-static struct plan_obstacle explain_obstacle(const struct planner *p, const struct plan_group *g,
-                                             unsigned lost)
+struct plan_obstacle planner_explain_obstacle(const struct planner *p, const struct plan_group *g,
+                                              unsigned lost)
 {
     struct plan_obstacle o = p->obstacle;
     if (g->class_id == 0)
@@ -795,8 +796,9 @@ static bool plan_group(struct planner *p, const struct plan_group *g)
 
     /* No step is possible. The status reports the obstacle. */
     if (!has_wanted_shape(g) || needs_successor(p, g))
-        p->out.unplaced[p->out.n_unplaced++] = (struct plan_unplaced){
-            (uint32_t)(g - p->in->groups), explain_obstacle(p, g, copies_to_heal(p, g))};
+        p->out.unplaced[p->out.n_unplaced++] =
+            (struct plan_unplaced){(uint32_t)(g - p->in->groups),
+                                   planner_explain_obstacle(p, g, planner_copies_to_heal(p, g))};
     return false;
 }
 
@@ -909,105 +911,4 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
         m.n_avoided = (uint8_t)min_u64(m.n_avoided + 1u, PLAN_AVOIDED_MAX);
     }
     return m;
-}
-
-/* Counts the voter in the outlook of its disk, by whether healing could replace it. */
-static void foresee_voter(struct planner *p, const struct plan_group *g, unsigned voter,
-                          struct plan_outlook *o)
-{
-    struct plan_step step = {.reason = PLAN_HEAL};
-    struct plan_group settled;
-
-    /* A learner at another position of a coded group cannot replace this voter. */
-    if (g->n_learners > 0 && g->learner[0].position != g->voter[voter].position) {
-        settled = *g;
-        settled.n_learners = 0;
-        g = &settled;
-    }
-
-    p->obstacle = NO_OBSTACLE;
-    if (!planner_has_majority(g)) {
-        o->n_without_majority++;
-    } else if (g->n_learners > 0 || (g->is_catalog && g->n_voters > 3) ||
-               find_successor(p, g, voter, &step) >= FIT_BUSY) {
-        o->n_placeable += !g->is_catalog;
-    } else {
-        o->n_unplaced++;
-        bool loses_copy = !g->voter[voter].is_witness && !planner_is_up(p, g->voter[voter].disk);
-        o->obstacle = explain_obstacle(p, g, loses_copy ? 1u << voter : copies_to_heal(p, g));
-    }
-}
-
-enum plan_pause plan_foresee(const struct plan_input *in, struct plan_outlook *ret)
-{
-    struct planner p;
-    planner_init(&p, in);
-    p.only_checks = true;
-    enum plan_pause heal_pause = p.out.heal_pause;
-
-    for (const struct plan_group *g = in->groups; g < in->groups + in->n_groups; g++) {
-        for (unsigned i = 0; i < g->n_voters; i++) {
-            uint32_t disk = g->voter[i].disk;
-            if (disk != PLAN_NONE && !planner_is_target(&p, disk))
-                foresee_voter(&p, g, i, &ret[disk]);
-        }
-    }
-
-    plan_output_free(&p.out);
-    planner_free(&p);
-    return heal_pause;
-}
-
-const char *plan_check_move(const struct plan_input *in, const struct plan_group *g)
-{
-    static const char no_host[] =
-        "no other disk is on a suitable host or rack; add a disk or a host";
-    static const struct {
-        const char *of_target, *of_any;
-    } reasons[FIT_OK + 1] = {
-        [FIT_LEAVING] = {"the target disk is lost or draining, or takes only witnesses", no_host},
-        [FIT_HAS_MEMBER] = {"the target disk already has a replica of the volume", no_host},
-        [FIT_SAME_HOST] = {"two replicas would be on the same host", no_host},
-        [FIT_OTHER_CLASS] = {"the target disk is not of the volume's class",
-                             "no other host has a disk of the volume's class; add one, or change "
-                             "the volume's property class or heal-on-any-class"},
-        [FIT_SAME_RACK] = {"a majority of the replicas would be in the same rack", no_host},
-        [FIT_DRAINING] =
-            {"the target disk is draining",
-             "the disks that could take it are drained; add a disk, or cancel a drain"},
-        [FIT_DOWN] = {"the target disk is down", "the disks that could take it are down"},
-        [FIT_SUSPECT] = {"the target disk is slow or unreliable",
-                         "the disks that could take it are slow or unreliable"},
-        [FIT_MAINTENANCE] = {"the target disk is under maintenance",
-                             "the disks that could take it are under maintenance"},
-        [FIT_NO_ROOM] = {"the target disk would be too full", "no other disk has enough room"},
-    };
-
-    struct plan_group settled = *g;
-    struct planner p;
-    unsigned voter = 0;
-    while (voter < g->n_voters && g->voter[voter].disk != g->move_from)
-        voter++;
-    if (voter == g->n_voters)
-        return "the volume has no replica on the source disk";
-
-    settled.n_learners = 0;
-
-    /* The planner only waits during a change of roles, so look at the time after the drop. */
-    if (g->awaits_drop && planner_copies(g) == 2) {
-        settled.awaits_drop = false;
-        settled.n_leftovers = 0;
-    }
-
-    /* Healing may use the disk of a failed voter again, but a move has to leave that disk. */
-    if (settled.voter[voter].state == PLAN_MEMBER_FAILED)
-        settled.voter[voter].state = PLAN_MEMBER_INCOMPLETE;
-
-    planner_init(&p, in);
-    p.only_checks = true;
-    enum fit fit = find_successor(&p, &settled, voter, &(struct plan_step){.reason = PLAN_MOVE});
-
-    plan_output_free(&p.out);
-    planner_free(&p);
-    return g->move_to == PLAN_NONE ? reasons[fit].of_any : reasons[fit].of_target;
 }

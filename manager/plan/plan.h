@@ -308,6 +308,11 @@ struct plan_outlook {
  * disk. Returns the pause of healing that applies. */
 enum plan_pause plan_foresee(const struct plan_input *in, struct plan_outlook *ret);
 
+enum plan_fate { PLAN_FATE_HEALS, PLAN_FATE_STAYS_DEGRADED, PLAN_FATE_STOPS };
+/* Sets the fate of each group in `ret`, for an input without learners in which this host has died.
+ * Returns the bytes that healing would copy. */
+uint64_t plan_foresee_host_loss(const struct plan_input *in, uint32_t host, enum plan_fate *ret);
+
 /* The bytes that each shard of a disk is going to receive. */
 struct plan_arrivals {
     uint64_t bytes[PLAN_SHARDS_MAX];

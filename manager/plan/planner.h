@@ -98,6 +98,14 @@ static inline uint64_t planner_bytes(const struct plan_group *g, bool is_witness
     return is_witness ? g->witness_bytes : g->used_bytes;
 }
 
+/* ---- plan.c, which describes these functions ---- */
+
+unsigned planner_copies_to_heal(const struct planner *p, const struct plan_group *g);
+enum fit planner_find_successor(struct planner *p, const struct plan_group *g, unsigned voter,
+                                struct plan_step *step);
+struct plan_obstacle planner_explain_obstacle(const struct planner *p, const struct plan_group *g,
+                                              unsigned lost);
+
 /* ---- planner.c ---- */
 
 void planner_init(struct planner *p, const struct plan_input *in);

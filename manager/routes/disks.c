@@ -164,6 +164,16 @@ void route_cancel_rebuild(struct api_request *rq)
  * ends the request if it returns false. */
 static bool check_former_members(struct api_request *rq, const struct inventory_node *disk)
 {
+    if (inventory_listed_ns(disk) == 0 &&
+        node_record(rq->manager, &disk->node.identity).has_unverified) {
+        api_fail(rq, 409, "disk_in_use",
+                 "disk %s may have blocks that the other replicas cannot read, because it became "
+                 "silent before they were verified; start that disk, or " DO_SCRUB
+                 " and then " DO_FORCE " if that finds no damage",
+                 disk->node.name);
+        return false;
+    }
+
     const struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(rq->manager, &i));)
         if (rule_needs_former_disk(g, disk))

@@ -4,7 +4,6 @@
 #include "base/util/uuid.h"
 #include "manager/control/revocation.h"
 #include "manager/routes/routes.h"
-#include "base/rpc/findings.h"
 
 #define REPORTED_MANAGERS_MAX 16u
 
@@ -229,77 +228,15 @@ void route_remove_host(struct api_request *rq)
         fail_unknown(rq);
 }
 
-/* A later version may report further states. */
-static const char *known_state(const char *state)
+static void keep_report(struct manager *m, const char *host, json_t *body)
 {
-    static const char *const states[] = {"connected",    "idle",       "waiting",
-                                         "disconnected", "unattended", "swap",
-                                         "fenced",       "unsafe",     "not_kept"};
-    for (size_t i = 0; i < ARRAY_LEN(states); i++)
-        if (strcmp(state, states[i]) == 0)
-            return states[i];
-    return "unknown";
-}
-
-/* The text comes from a client host, and is shown on an operator's terminal. */
-static void keep_printable(json_t *to, json_t *from, const char *key)
-{
-    char text[400];
-    snprintf(text, sizeof text, "%s", json_text(from, key));
-    for (char *c = text; *c; c++)
-        if (*c < ' ' || *c > '~')
-            *c = '?';
-
-    if (text[0])
-        json_object_set_new(to, key, json_string(text));
-}
-
-static void keep_printable_object(json_t *to, json_t *from, const char *key)
-{
-    json_t *object = json_object_get(from, key), *text;
-    json_auto_t *kept = json_object();
-    const char *name;
-    json_object_foreach(object, name, text)
-        if (json_object_size(kept) < FINDING_PORTS_MAX)
-            keep_printable(kept, object, name);
-
-    if (json_object_size(kept) > 0)
-        json_object_set(to, key, kept);
-}
-
-static json_t *known_findings(json_t *findings)
-{
-    json_t *kept = json_object();
-    keep_printable(kept, findings, FINDING_BOOK);
-    keep_printable(kept, findings, FINDING_STATE);
-    keep_printable(kept, findings, FINDING_RENEWAL);
-    keep_printable(kept, findings, FINDING_KEY);
-    keep_printable_object(kept, findings, FINDING_PORTS);
-    keep_printable_object(kept, findings, FINDING_UNMOUNTED);
-    keep_printable_object(kept, findings, FINDING_FAILED);
-    keep_printable_object(kept, findings, FINDING_CLONED);
-    return kept;
-}
-
-/* Keeps a host's report in memory. Only the known fields are copied, because the host is not
- * trusted. */
-static void keep_report(struct manager *m, const char *host, json_t *volumes, json_t *findings)
-{
-    json_t *kept = json_object(), *attachment;
-    const char *id;
-    json_object_foreach(volumes, id, attachment)
-        json_object_set_new(kept, id,
-                            json_pack("{ss ss}", "token", json_text(attachment, "token"), "state",
-                                      known_state(json_text(attachment, "state"))));
-    json_object_set_new(m->host_reports, host,
-                        json_pack("{sI so so*}", "received_ns", (json_int_t)manager_now(m),
-                                  "volumes", kept, "findings",
-                                  findings ? known_findings(findings) : NULL));
+    const struct host_report *report =
+        host_reports_put(&m->host_reports, host, body, manager_now(m));
 
     /* The next leader must know that this host's silence has a meaning. If the catalog is full, the
      * next report tries again. */
     struct host_record record = host_record_get(m->term.catalog, host);
-    if (json_object_size(volumes) > 0 && !record.has_reported) {
+    if (report->n_attachments > 0 && !record.has_reported) {
         record.has_reported = true;
         (void)!host_record_save(m->term.catalog, host, &record);
     }
@@ -350,10 +287,9 @@ void route_report_attachments(struct api_request *rq)
     } else if (!has_nodes(rq->manager->book, host)) {
         fail_unknown(rq);
     } else {
-        keep_report(rq->manager, host, volumes, findings);
+        keep_report(rq->manager, host, rq->body);
         if (json_is_array(managers))
             keep_managers(rq->manager, host, managers);
-        keep_printable(json_object_get(rq->manager->host_reports, host), rq->body, "version");
         api_reply(
             rq, 200,
             json_pack("{so}", "silent_disks", silent_disks(&rq->manager->inventory->disks, host)));

@@ -373,7 +373,9 @@ static int check_action(const struct selection *s, bool force, enum volume_actio
 
 void route_list_mirrors(struct api_request *rq)
 {
-    api_reply(rq, 200, mirrors_describe(rq->manager->mirrors));
+    struct mirror_statuses all = mirrors_judge(rq->manager->mirrors);
+    api_reply(rq, 200, mirror_statuses_encode(&all));
+    free(all.at);
 }
 
 static bool has_token_for(const struct api_request *rq, const char *site)
@@ -637,8 +639,7 @@ static int end_promotion(struct api_request *rq, struct selection *s, struct why
         return why_set(
             why, "the promotion has begun to change the roles; wait for it, and then " DO_DEMOTE);
 
-    json_auto_t *shown = mirror_describe(m->mirrors, &s->record);
-    why_set(&text, "the promotion of %s was canceled", json_text(shown, "name"));
+    why_set(&text, "the promotion of %s was canceled", mirror_name(m->mirrors, &s->record).s);
     events_add(
         m->reactor, rq->catalog,
         &(struct event){.severity = "info", .code = "mirror_order_ended", .message = text.text});

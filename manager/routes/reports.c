@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes that only describe the cluster. Most of them poll the daemons first. */
+#include <stdlib.h>
+
 #include "manager/history/events.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
@@ -49,10 +51,11 @@ static json_t *render_metrics(struct api_request *rq, const struct overview *v)
     const struct manager *m = rq->manager;
     struct health_input in = m->term.leading ? overview_with_schedules(v) : v->in;
     in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog, "") : NULL;
-    in.mirrors = m->term.leading ? mirrors_describe(m->mirrors) : NULL;
+    if (m->term.leading)
+        in.mirrors = mirrors_judge(m->mirrors);
 
     rq->response.text = metrics_describe(&in);
-    json_decref(in.mirrors);
+    free(in.mirrors.at);
     json_decref(in.schedules);
     api_reply(rq, 200, NULL);
     return NULL;
@@ -187,7 +190,10 @@ static json_t *render_ok_to_stop(struct api_request *rq, const struct overview *
         return NULL;
 
     json_decref(host);
-    return health_ok_to_stop(&v->in, rq->argument);
+    json_t *verdict = health_ok_to_stop(&v->in, rq->argument);
+    if (request_has_flag(rq, "loss"))
+        json_object_set_new(verdict, "loss", overview_host_loss(rq->manager, rq->argument));
+    return verdict;
 }
 
 void route_ok_to_stop(struct api_request *rq)

@@ -300,9 +300,9 @@ struct health_input overview_with_schedules(const struct overview *v)
 json_t *overview_status(const struct manager *m, const struct overview *v)
 {
     struct health_input in = overview_with_schedules(v);
-    in.mirrors = mirrors_describe(m->mirrors);
+    in.mirrors = mirrors_judge(m->mirrors);
     json_t *status = health_status(&in);
-    json_decref(in.mirrors);
+    free(in.mirrors.at);
     return status;
 }
 

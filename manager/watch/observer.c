@@ -299,7 +299,7 @@ static void inherit_failed_renewals(struct manager *m)
     for (uint32_t i = 0; i < m->inventory->frontends.n; i++) {
         const char *host = m->inventory->frontends.at[i]->node.host;
         if (conditions_have(m->term.catalog, "renewal_fails", host))
-            json_object_set_new(m->host_reports, host, json_pack("{sb}", "is_missing", true));
+            host_reports_put(&m->host_reports, host, NULL, 0)->is_missing = true;
     }
 }
 

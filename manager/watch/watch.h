@@ -36,6 +36,9 @@ struct health_input overview_with_schedules(const struct overview *v);
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
 json_t *overview_page(const struct manager *m, const struct uuid *manager);
 
+/* Returns a HostLoss (openapi.json). */
+json_t *overview_host_loss(struct manager *m, const char *host);
+
 /* ---- leftovers.c ---- */
 
 /* Updates m->leftovers. Call it about once a second while the manager leads. */

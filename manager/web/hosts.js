@@ -51,17 +51,39 @@ function addDisk() {
             "list, and the manager begins to use it."));
 }
 
+/**
+ * Lists what the death of a host would mean.
+ * @param {Item} check The host's verdict of ok-to-stop.
+ */
+function lossList({ loss, remote_client_count: remote }) {
+    /** @type {(kind: string, text: string) => HTMLElement | false} */
+    const item = (kind, text) => {
+        const names = loss[`${kind}_volumes`];
+        const more = loss[`${kind}_count`] - names.length;
+        return names.length > 0 &&
+            h("li", `${text}: ${names.join(", ")}`, more > 0 && ` and ${more} more`);
+    };
+    return loss && h("ul",
+        item("attached", "Its attachments stop"),
+        remote > 0 && h("li", `Its remote clients are cut off: ${remote}`),
+        item("stopped", "These volumes lose their majority, and stop"),
+        loss.stops_catalog && h("li", "The catalog loses its majority, so nothing heals by itself"),
+        item("unhealed", "These volumes cannot heal, for lack of a place"),
+        h("li", `Healing copies ${format.size(loss.copy_bytes)}`));
+}
+
 function startMaintenance(host) {
     ask({
         title: `Start maintenance of ${host.name}`,
         confirm: "Start maintenance",
-        prepare: () => get(path`/v1/hosts/${host.name}/ok-to-stop`),
+        prepare: () => get(path`/v1/hosts/${host.name}/ok-to-stop?loss=true`),
         body: (check) => [
             h("p", "The manager will not replace this host's replicas, however long the host is ",
                 "away. Its volumes have less redundancy while it is stopped."),
             notice(check.ok && check.warnings?.length === 0 ? "ok" : "warning",
                 prose(check.neutral ?? check.message),
                 check.warnings?.map((text) => h("p", prose(text)))),
+            check.loss && [h("p", "If the host does not return:"), lossList(check)],
         ],
         async submit(values, { ok }) {
             const url = path`/v1/hosts/${host.name}`;

@@ -62,6 +62,7 @@ struct served_volume {
     struct departure departure;
     /* The requests in the last interval, its length, and the time at which it ended. */
     struct traffic traffic;
+    uint64_t read_bytes, written_bytes; /* The sums of all intervals. */
     uint64_t interval_ns, measured_ns;
     /* The standby that should hold the volume, or "", and the time since which that is so. */
     char successor[NAME_MAX_BYTES];

@@ -49,6 +49,8 @@ struct gathering {
 static json_t *describe_volume(const struct served_volume *sv, size_t cap)
 {
     json_t *o = volume_status(sv->volume, cap);
+    json_put_count(o, "read_bytes", sv->read_bytes);
+    json_put_count(o, "written_bytes", sv->written_bytes);
     if (limiter_has_limit(&sv->limiter))
         json_put_count(o, "throttled_us", limiter_waited_ns(&sv->limiter) / 1000);
     return o;
@@ -136,6 +138,8 @@ void status_measure(struct served_volume *sv)
     /* Clients use either the relay's export or the session's, so the traffic is the sum of both. */
     for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
         sv->traffic.count[i] = relayed->count[i] + own->count[i];
+    sv->read_bytes += sv->traffic.count[TRAFFIC_READ_BYTES];
+    sv->written_bytes += sv->traffic.count[TRAFFIC_WRITTEN_BYTES];
     *relayed = *own = (struct traffic){0};
 
     sv->interval_ns = sv->measured_ns ? now - sv->measured_ns : REPORT_INTERVAL_NS;

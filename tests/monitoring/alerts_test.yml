@@ -61,6 +61,8 @@ tests:
         values: 2x9
       - {series: 'qbd_problem{cluster="c",code="disk_down",subject="d2"}', values: 1x9}
       - {series: 'qbd_problem{cluster="c",code="disk_down",subject="d3"}', values: 1x3 stale}
+      - series: 'qbd_problem_info{cluster="c",code="disk_down",subject="d2",message="d2 is down"}'
+        values: 1x9
     alert_rule_test:
       - {eval_time: 4m, alertname: QbdProblem, exp_alerts: []}
       - eval_time: 5m
@@ -69,7 +71,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, code: disk_down, subject: d2}
             exp_annotations:
               summary: "The cluster has a problem: disk_down d2"
-              description: qbd status shows the cause and the next step.
+              description: d2 is down. qbd status shows the cause and the next step.
 
   - name: only a volume with several replicas can lose its redundancy
     interval: 1m
@@ -80,6 +82,9 @@ tests:
       - {series: 'qbd_volume_voters{cluster="c",volume="fine"}', values: 3x3}
       - {series: 'qbd_volume_redundancy{cluster="c",volume="single"}', values: 0x3}
       - {series: 'qbd_volume_voters{cluster="c",volume="single"}', values: 1x3}
+      - {series: 'qbd_volume_redundancy{cluster="c",volume="deleted"}', values: 0x3}
+      - {series: 'qbd_volume_voters{cluster="c",volume="deleted"}', values: 3x3}
+      - {series: 'qbd_volume_in_trash{cluster="c",volume="deleted"}', values: 1x3}
     alert_rule_test:
       - {eval_time: 2m, alertname: QbdRedundancyLost, exp_alerts: []}
       - eval_time: 3m

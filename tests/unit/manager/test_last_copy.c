@@ -173,6 +173,22 @@ TEST(a_silent_disk_stays_if_the_verification_finds_damage)
     assert_true(can_read(has_member("d1") ? "d1" : "d2"));
 }
 
+TEST(a_new_leader_keeps_a_silent_disk_that_was_not_verified)
+{
+    write_blocks();
+    silence_d3_before_verification();
+    power_off("m1 m2 m3");
+    start("m1 m2 m3");
+    release_messages();
+    pass_s(60);
+
+    json_t *error = json_object_get(ask_manager(leader(), "DELETE /v1/disks/d3"), "error");
+    assert_non_null(strstr(json_text(error, "message"), "silent before they were verified"));
+    start("d3");
+    pass_s(120);
+    ask("DELETE /v1/disks/d3");
+}
+
 static void set_write_time_of_d3(uint64_t ns)
 {
     for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d3")->machine->dir, f));)

@@ -21,7 +21,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster has an error: {{ $labels.code }} {{ $labels.subject }}"
-          description: qbd status shows the cause and the next step.
+          description: >-
+            {{ with printf "qbd_problem_info{cluster=%q,code=%q,subject=%q}"
+            $labels.cluster $labels.code $labels.subject | query }}{{ . | first |
+            label "message" }}. {{ end }}qbd status shows the cause and the next step.
 
       - alert: QbdProblem
         expr: max by (cluster, code, subject) (qbd_problem) == 1
@@ -29,7 +32,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster has a problem: {{ $labels.code }} {{ $labels.subject }}"
-          description: qbd status shows the cause and the next step.
+          description: >-
+            {{ with printf "qbd_problem_info{cluster=%q,code=%q,subject=%q}"
+            $labels.cluster $labels.code $labels.subject | query }}{{ . | first |
+            label "message" }}. {{ end }}qbd status shows the cause and the next step.
 
       # The problem begins when a third of the certificate's life is left.
       - alert: QbdCertificateExpires
@@ -47,6 +53,7 @@ groups:
           count by (cluster) (
             max by (cluster, volume) (qbd_volume_redundancy) <= 0
             and max by (cluster, volume) (qbd_volume_voters) > 1
+            unless max by (cluster, volume) (qbd_volume_in_trash) == 1
           )
         for: 1m
         labels: {severity: critical}

@@ -1,10 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd host (docs/guide/maintenance.md). */
+#include <inttypes.h>
+
 #include "base/api/join_token.h"
+#include "tools/lib/common/terminal.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
 #include "tools/host/command.h"
 #include "tools/host/disruption.h"
+
+#define NAMES_SHOWN 10u
 
 /* The API's role "manager" does not say what the host stores, so the text for users adds that. */
 static void explain_role(const struct invocation *in, json_t *host)
@@ -44,6 +49,48 @@ static int print_name(struct invocation *in)
     return 0;
 }
 
+/* Prints one list of a HostLoss (openapi.json), unless it is empty. */
+static void print_volumes(const json_t *loss, const char *kind, const char *heading)
+{
+    char key[32];
+    snprintf(key, sizeof key, "%s_count", kind);
+    uint64_t n = json_count(loss, key);
+    snprintf(key, sizeof key, "%s_volumes", kind);
+    const json_t *names = json_object_get(loss, key);
+
+    char list[NAMES_SHOWN * (NAME_MAX_BYTES + 2) + 32] = "";
+    size_t len = 0, n_shown = min_u64(json_array_size(names), NAMES_SHOWN);
+    for (size_t i = 0; i < n_shown; i++)
+        len += (size_t)snprintf(list + len, sizeof list - len, "%s%.63s", i ? ", " : "",
+                                json_string_value(json_array_get(names, i)));
+    if (n > n_shown)
+        snprintf(list + len, sizeof list - len, " and %" PRIu64 " more", n - n_shown);
+    if (n > 0)
+        terminal_wrap(stdout, 0, 4, "%s: %s\n", heading, list);
+}
+
+static void print_loss(const char *host, const json_t *verdict)
+{
+    const json_t *loss = json_object_get(verdict, "loss");
+    uint64_t n_remote = json_count(verdict, "remote_client_count");
+
+    printf("\nIf %s dies:\n", host);
+    print_volumes(loss, "attached", "  - its attachments stop");
+    if (n_remote > 0)
+        printf("  - its remote clients are cut off: %" PRIu64 "\n", n_remote);
+    print_volumes(loss, "stopped", "  - these volumes lose their majority, and stop");
+    if (json_flag(loss, "stops_catalog"))
+        printf("  - the catalog loses its majority, so nothing heals by itself\n");
+    print_volumes(loss, "unhealed", "  - these volumes cannot heal, for lack of a place");
+    printf("  - healing copies %s\n", units_size(json_count(loss, "copy_bytes")).s);
+}
+
+/* A leader of 0.4 ignores the parameter. */
+static json_t *ask_about_stop(struct invocation *in)
+{
+    return verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop?loss=true", in->argument[0]);
+}
+
 static int show_host(struct invocation *in)
 {
     static const struct output_field fields[] = {{"name:", "name"},
@@ -65,14 +112,20 @@ static int show_host(struct invocation *in)
         {"SERIAL", "serial", COLUMN_LOW},      {0}};
 
     json_t *host = verb_call(in, "GET", NULL, "/v1/hosts/%s", in->argument[0]);
-    json_t *disks = host ? verb_call(in, "GET", NULL, "/v1/disks") : NULL;
+    json_t *verdict = host ? ask_about_stop(in) : NULL, *loss = json_object_get(verdict, "loss");
+    json_t *disks = verdict ? verb_call(in, "GET", NULL, "/v1/disks") : NULL;
 
     for (size_t i = json_array_size(disks); i-- > 0;)
         if (strcmp(json_text_or(json_array_get(disks, i), "host", ""), in->argument[0]) != 0)
             json_array_remove(disks, i);
 
     explain_role(in, host);
-    return output_details(in, host, fields, disks, columns);
+    if (loss)
+        json_object_set(host, "loss", loss);
+    int err = output_details(in, host, fields, disks, columns);
+    if (!err && loss && !in->option[VERB_JSON])
+        print_loss(in->argument[0], verdict);
+    return err;
 }
 
 /* A host that is already under maintenance is checked too, because a script stops the host as soon
@@ -150,13 +203,19 @@ static int set_manages_volumes(struct invocation *in)
 
 static int ok_to_stop(struct invocation *in)
 {
-    json_t *reply = verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop", in->argument[0]);
+    json_t *reply = ask_about_stop(in);
     const char *message = json_text_or(reply, "message", "");
 
     /* The clients are a part of the answer, and a refusal is the only line on stderr. */
     json_t *warnings = in->option[VERB_JSON] ? NULL : json_object_get(reply, "warnings");
     for (size_t i = 0; i < json_array_size(warnings); i++)
         printf("warning: %s\n", json_string_value(json_array_get(warnings, i)));
+
+    const json_t *loss = json_object_get(reply, "loss");
+    if (json_flag(reply, "ok") && !in->option[VERB_JSON]) {
+        print_volumes(loss, "attached", "note: detach these volumes before the host shuts down");
+        print_volumes(loss, "unhealed", "note: these volumes cannot heal if it does not return");
+    }
 
     if (!reply || json_is_true(json_object_get(reply, "ok")))
         return output_result(in, reply, "%s", message);

@@ -251,14 +251,13 @@ static void expect_upgrade(const char *versions, const char *note)
 
 static void report_version(const char *host, const char *version)
 {
-    json_object_set_new(rig.in.host_reports, host, json_pack("{ss}", "version", version));
+    json_auto_t *body = json_pack("{ss}", "version", version);
+    host_reports_put(&rig.in.host_reports, host, body, 0);
 }
 
 TEST(an_unfinished_upgrade_is_noted)
 {
-    json_auto_t *reports = json_object();
     rig_start(3);
-    rig.in.host_reports = reports;
     report_version("host-1", "0.10.0");
     report_version("host-2", "0.9.0");
     expect_upgrade("[\"0.9.0\", \"0.10.0\"]", "host-2 runs 0.9.0");

@@ -63,6 +63,7 @@ static const char full_frontend[] =
     "\"volumes\":["
     "{\"name\":\"vol "
     "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,"
+    "\"read_bytes\":8192,\"written_bytes\":4096,"
     "\"entries\":50,\"chained_bytes\":65536,\"chain_breaks\":1,\"reads\":"
     "60,\"read_hedges\":7,\"read_retries\":8,\"throttled_us\":1500000,"
     "\"trace\":{\"every\":64,\"writes\":9,\"prepare_us\":30,\"checksum_us\":4,\"quorum_us\":1800,"
@@ -481,10 +482,17 @@ TEST(the_reference_has_the_generated_tables)
     rig.in.schedules =
         json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed", "every_seconds", 60,
                   "snapshot_age_seconds", 1, "backup_age_seconds", 2);
-    rig.in.mirrors = json_pack("[{s[s] ss si si si}]", "volumes", "vol7", "state", "ok",
-                               "lag_seconds", 1, "every_seconds", 60, "round_bytes", 0);
+    struct mirror_status mirror = {.id = "1",
+                                   .site = "",
+                                   .order = "",
+                                   .order_error = "",
+                                   .member = {{.name = "vol7", .is_listed = true}},
+                                   .n_members = 1,
+                                   .lag_s = 1,
+                                   .age_s = -1,
+                                   .every_s = 60};
+    rig.in.mirrors = (struct mirror_statuses){&mirror, 1};
     sheet_write(&s);
-    json_decref(rig.in.mirrors);
     json_decref(rig.in.schedules);
     char *text = generate_reference(&s, old);
     if (getenv("QBD_UPDATE_DOCS")) {
