@@ -683,10 +683,11 @@ static int print_superblock(const struct superblock *sb)
 {
     char cluster[37], identity[37];
     json_auto_t *json =
-        json_pack("{ss ss ss si sI sI}", "cluster", uuid_format(&sb->cluster, cluster), "identity",
-                  uuid_format(&sb->identity, identity), "name", sb->name, "shards",
+        json_pack("{ss ss ss si sI sI sI sI}", "cluster", uuid_format(&sb->cluster, cluster),
+                  "identity", uuid_format(&sb->identity, identity), "name", sb->name, "shards",
                   (int)sb->shard_count, "capacity_bytes", (json_int_t)sb->capacity_bytes,
-                  "limit_bytes", (json_int_t)datadir_limit_bytes(sb));
+                  "limit_bytes", (json_int_t)datadir_limit_bytes(sb), "wal_bytes",
+                  (json_int_t)sb->wal_bytes, "extent_bytes", (json_int_t)sb->extent_bytes);
     return json_dumpf(json, stdout, 0) < 0 || puts("") < 0 || fflush(stdout) != 0;
 }
 

@@ -264,7 +264,36 @@ static void store_user(struct api_request *rq, unsigned status, const char *name
     if (!request_check_stored(rq, user_record_save(rq->catalog, name, &user)))
         return;
     user = user_record_get(rq->catalog, name);
-    api_reply_when_durable(rq, status, describe_user(&user));
+    json_t *reply = describe_user(&user);
+    json_put_flag(reply, "changed", true);
+    api_reply_when_durable(rq, status, reply);
+}
+
+/* A repeated request succeeds if the user has the same role and password. */
+static void add_user_again(struct api_request *rq, const struct user_record *user, const char *role,
+                           const char *password)
+{
+    char expected[sizeof rq->password.hash];
+    TEXT_SET(expected, user->hash);
+    if (user->role != user_role_parse(role)) {
+        api_fail(rq, 409, "name_taken", "the user %s exists with the role %s; delete it first",
+                 user->name, user->role_name);
+        return;
+    }
+    if (strlen(password) <= PASSWORD_MAX_BYTES && !request_hash(rq, password, expected))
+        return;
+
+    if (CRYPTO_memcmp(expected, rq->password.hash, sizeof expected) != 0) {
+        api_fail(rq, 409, "name_taken",
+                 "the user %s exists with another password; to change that, " DO_SET_PASSWORD,
+                 user->name, user->name);
+        return;
+    }
+
+    json_t *reply = describe_user(user);
+    json_put_flag(reply, "changed", false);
+    rq->without_event = true;
+    api_reply_when_durable(rq, 200, reply);
 }
 
 void route_add_user(struct api_request *rq)
@@ -277,15 +306,21 @@ void route_add_user(struct api_request *rq)
         return;
 
     struct party caller = request_party(rq);
-    struct user_record user = user_record_get(rq->catalog, name);
+    struct user_record present = user_record_get(rq->catalog, name), user = present;
     user.role = user_role_parse(role);
     user.created_by = (struct record_author){caller.text, caller.key};
     user.created_s = record_now_s(rq->manager->reactor);
+
+    /* A user that a configuration has created gets its first password. */
+    bool awaits_password = present.exists && !*present.hash && present.role == user.role;
     if (user.role == USER_UNKNOWN)
         api_fail(rq, 400, "invalid", "the role of a user must be operator, csi or viewer");
-    else if (user.exists)
-        api_fail(rq, 409, "name_taken",
-                 "the user %s exists; to change its password, " DO_SET_PASSWORD, name, name);
+    else if (present.exists && !password)
+        api_fail(rq, 409, "name_taken", "the user %s exists", name);
+    else if (awaits_password)
+        store_user(rq, 201, name, password, user);
+    else if (present.exists)
+        add_user_again(rq, &present, role, password);
     else if (json_object_size(catalog_all(rq->catalog, USER_KIND)) >= USERS_MAX)
         api_fail(rq, 507, "no_space", "a cluster can have at most %u users; delete one first",
                  USERS_MAX);

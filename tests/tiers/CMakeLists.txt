@@ -148,6 +148,7 @@ set(rows
   "cluster/mirror_*             nightly  -        -     120"
   "cluster/adopt                nightly  -        -     40"
   "cluster/copied_disk          nightly  -        -     70"
+  "cluster/playbook             nightly  -        -     80"
   "cluster/volatile_disk        nightly  -        -     15"
   "cluster/client_host          nightly  -        -     100"
   "cluster/remote_clients       nightly  -        -     30"

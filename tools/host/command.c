@@ -16,7 +16,7 @@
 #include "tools/host/restart.h"
 #include "tools/host/run.h"
 #include "tools/host/setup/service.h"
-#include "tools/host/setup/setup.h"
+#include "tools/host/joining/setup.h"
 
 #define CERTIFICATE_LIFE_MIN_NS (10 * NS_PER_S)
 #define FILE_MIN_BYTES (UINT64_C(64) << 20)
@@ -32,7 +32,7 @@ static struct {
     struct new_disks disks;
     struct pki_digest key;
     bool no_systemd, has_key, kubernetes, watch, prepare, force, yes, minority, drives;
-} args = {.name = "", .rack = "", .user = "", .address = ""};
+} args = {.disks.is_strict = true, .name = "", .rack = "", .user = "", .address = ""};
 
 static struct why why;
 
@@ -154,7 +154,7 @@ static bool load_and_lock(void)
 
 int command_cluster_init(int argc, char **argv)
 {
-    uint64_t life_ns = PKI_HOST_DAYS * PKI_DAY_S * NS_PER_S;
+    uint64_t life_ns = 0;
     const struct option_row options[] = {
         {"certificate-life", "TIME",
          "Make the hosts' certificates valid for TIME. They renew themselves (default: 365d)",
@@ -430,6 +430,7 @@ int command_cluster_run(int argc, char **argv)
     struct pod pod = {.is_storage = args.disks.n > 0};
     struct run_options run = {args.ready_file, args.kubernetes ? &pod : NULL, &args.disks};
     args.disks.use = DISKS_FORMAT_OR_ADOPT;
+    args.disks.is_strict = false; /* The chart's values apply only to new disks. */
     log_open("qbd cluster run", LOG_INFO);
     return command_end(argv[0], run_host(&args.host, &run, &why), &why);
 }

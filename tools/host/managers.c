@@ -18,7 +18,7 @@
 #include "tools/host/setup/credentials.h"
 #include "tools/host/setup/data_dir.h"
 #include "tools/host/setup/service.h"
-#include "tools/host/setup/setup.h"
+#include "tools/host/joining/setup.h"
 
 #define SPREAD_WAIT_MS 60000u
 #define POLL_MS 200u

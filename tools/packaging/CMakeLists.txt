@@ -24,6 +24,7 @@ foreach(name attach@ devices drives encrypted manager@ nbdserver@ renew replica@
 endforeach()
 install(FILES monitoring/alerts.yml monitoring/dashboard.json
   DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd/monitoring)
+install(FILES ansible/qbd.yml DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd/ansible)
 install(FILES systemd/sysctl.conf DESTINATION lib/sysctl.d RENAME 10-qbd.conf)
 install(FILES systemd/sysusers.conf DESTINATION lib/sysusers.d RENAME qbd.conf)
 install(FILES systemd/tmpfiles.conf DESTINATION lib/tmpfiles.d RENAME qbd.conf)

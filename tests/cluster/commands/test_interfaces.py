@@ -313,7 +313,8 @@ def use_credentials(t, call, a):
         )
         return run(["openssl", "req", "-new", "-subj", "/CN=x", *(key or new)]).stdout
 
-    call("POST", "/v1/users", {"name": "bob", "password": "password", "role": "viewer"})
+    for _ in "new", "repeated":
+        call("POST", "/v1/users", {"name": "bob", "password": "password", "role": "viewer"})
     call("PATCH", "/v1/users/{name}", {"password": "another one"}, name="bob")
     browser = Browser(a.json("status")["page"], Api(a).context)
     call("POST", "/v1/session", {"name": "bob", "password": "another one"}, browser)
@@ -519,7 +520,7 @@ def use_remote_client(call, a):
     client.connect_uri(a.uri("db").replace("nbd:", "nbds:") + f"?tls-certificates={a.dir}/tls")
 
     def is_named():
-        verdict = call("GET", "/v1/hosts/{name}/ok-to-stop", name="a")
+        verdict = call("GET", "/v1/hosts/{name}/ok-to-stop?loss=true", name="a")
         return any("name" in remote for remote in verdict["remote_clients"])
 
     wait_until("the remote client is named", is_named)

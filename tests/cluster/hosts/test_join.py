@@ -64,7 +64,7 @@ def bad_input(t, a, token):
         refused(x.join(*args, x.disk(), check=False), text, status)
         require(not os.path.exists(x.dir) and not os.path.exists(x.disk()), f"{text}: files remain")
     refused(a.join(foreign, check=False), "another cluster")
-    refused(a.init(check=False), "already belongs to a cluster")
+    refused(a.init(a.disk(9), check=False), "already belongs to a cluster")
     refused(a.qbd("disk", "add", other.disk(), check=False), "disk of another cluster")
     refused(x.qbd("disk", "add", x.disk(), check=False), "belongs to no cluster")
     require(names(a, "host") == ["a"] and names(a, "disk") == ["a-disk1"], "the cluster changed")

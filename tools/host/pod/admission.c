@@ -22,7 +22,7 @@
 #include "tools/host/setup/address.h"
 #include "tools/host/setup/data_dir.h"
 #include "tools/host/setup/service.h"
-#include "tools/host/setup/setup.h"
+#include "tools/host/joining/setup.h"
 
 #define ADMITTED_FILE "admitted"
 #define ADMINISTRATOR_TOKEN POD_SCRATCH_DIR "/token"
@@ -306,7 +306,7 @@ static int found_cluster(struct admission *a, struct why *why)
         TEXT_SET(a->host->name, pod_short_node_name(a->pod).s);
     if (!a->has_data && choose_capacity(a, why) < 0)
         return -1;
-    return setup_init(a->host, a->disks, PKI_HOST_DAYS * PKI_DAY_S, why);
+    return setup_init(a->host, a->disks, 0, why);
 }
 
 /* ---- the admission ---- */

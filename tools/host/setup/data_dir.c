@@ -43,7 +43,10 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
     json_auto_t *json = ran ? json_loads(strrchr(output.text, '{'), 0, NULL) : NULL;
 
     *ret = (struct data_dir_label){.limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
-                                   .has_capacity = json_number_or(json, "capacity_bytes", 0) > 0};
+                                   .capacity_bytes = json_count(json, "capacity_bytes"),
+                                   .wal_bytes = json_count(json, "wal_bytes"),
+                                   .extent_bytes = json_count(json, "extent_bytes"),
+                                   .n_shards = json_count(json, "shards")};
     TEXT_SET(ret->name, json_text_or(json, "name", ""));
     if (!parse_is_valid_name(ret->name) ||
         uuid_parse(json_text_or(json, "cluster", ""), &ret->cluster) < 0 ||

@@ -9,8 +9,9 @@
 struct data_dir_label {
     struct uuid cluster, identity;
     char name[NAME_MAX_BYTES];
-    uint64_t limit_bytes; /* The most data that the disk can hold, on any file system. */
-    bool has_capacity;    /* An operator has chosen that limit. */
+    uint64_t limit_bytes;    /* The most data that the disk can hold, on any file system. */
+    uint64_t capacity_bytes; /* The limit that an operator has chosen, or 0. */
+    uint64_t wal_bytes, extent_bytes, n_shards;
 };
 
 /* Reads the superblock, and changes nothing. The disk may be running. `dir` may be a drive. */

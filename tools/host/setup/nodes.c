@@ -410,6 +410,8 @@ int nodes_check_disks(const struct host *h, struct new_disks *d, struct why *why
             skip_removed(d, i, &disk);
             continue;
         }
+        bool is_in_use = disk.present.name[0] && !disk.empty && !needs_adoption(book, &disk);
+        d->node[i] = is_in_use ? disk.present : (struct node){0};
         d->n_unknown += !disk.present.name[0];
         i++;
     }
@@ -597,7 +599,7 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d,
 }
 
 /* Applies --allow-volatile to a disk that this host already runs. */
-static int update_disk(const struct host *h, const struct disk_format *f, const struct node *disk,
+static int update_disk(const struct host *h, struct new_disks *d, const struct node *disk,
                        struct why *why)
 {
     struct host_path dir = host_path(h, "nodes/%s", disk->name);
@@ -605,7 +607,7 @@ static int update_disk(const struct host *h, const struct disk_format *f, const 
     json_auto_t *json = NULL;
     if (node_config_load(dir.s, &c, why) < 0)
         return -1;
-    if (c.allows_volatile || !accepts_volatile(h, f, c.data))
+    if (c.allows_volatile || !accepts_volatile(h, &d->format, c.data))
         return 0;
 
     /* The loaded configuration has resolved paths, so only this member is changed. */
@@ -615,6 +617,7 @@ static int update_disk(const struct host *h, const struct disk_format *f, const 
     if (node_json_save(dir.s, "node.json", json, why) < 0)
         return -1;
 
+    d->has_changed = true;
     printf("%s may now be volatile. The status shows that after qbd host restart.\n", disk->name);
     return 0;
 }
@@ -641,7 +644,7 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
     /* The host may already run this disk, as when the command is repeated. */
     d->node[i] = disk.present;
     if (disk.present.name[0] && !disk.empty)
-        return update_disk(h, &d->format, &disk.present, why);
+        return update_disk(h, d, &disk.present, why);
 
     struct node_config c = new_disk_config(h, book);
     d->format.n_following = d->n - i - 1;

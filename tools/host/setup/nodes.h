@@ -28,10 +28,13 @@ struct new_disks {
     bool replace;       /* An empty directory may replace a disk that the cluster still has. */
     bool skips_removed; /* nodes_check_disks() takes the removed disks out of this list. */
     bool trusts_copies; /* The operator declares that copied files are current. */
+    bool is_strict;     /* Options that contradict an existing host or disk are refused. */
     bool confirmed;     /* Empty drives may be erased without a question. */
+    bool has_changed;   /* nodes_add_disks() has changed a disk that this host used already. */
     unsigned n_unknown; /* nodes_check_disks() counts the disks that have no daemon here yet. */
     struct given_drive drive[NEW_DISKS_MAX]; /* nodes_check_disks() sets them. */
-    struct node node[NEW_DISKS_MAX];         /* nodes_add_disks() sets them. */
+    /* nodes_check_disks() sets those that this host uses already, and nodes_add_disks() all. */
+    struct node node[NEW_DISKS_MAX];
 };
 
 /* Checks that each drive or directory suits d->use, or is already a disk of this host. It changes

@@ -342,6 +342,15 @@ static int stop_process(const struct host *h, const struct process *p, const cha
 
 /* ---- both ---- */
 
+bool service_is_running(const struct host *h, const struct node *n)
+{
+    struct process p;
+    struct why ignored;
+    if (h->systemd)
+        return systemctl(h, "is-active", n, &ignored) == 0;
+    return service_find_process(h, n, &p, &ignored) == 0 && p.state != PROCESS_GONE;
+}
+
 int service_start_node(const struct host *h, const struct node *n, struct why *why)
 {
     struct process p;

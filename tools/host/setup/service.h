@@ -21,6 +21,7 @@ MUST_USE int service_allow_data(const struct host *h, const struct node_config *
 /* Finds the process of a daemon without systemd. Fails if it cannot tell whether one exists. */
 MUST_USE int service_find_process(const struct host *h, const struct node *n, struct process *ret,
                                   struct why *why);
+bool service_is_running(const struct host *h, const struct node *n);
 /* Starts a daemon unless it runs, and waits until it is ready. With systemd, it also enables it. */
 MUST_USE int service_start_node(const struct host *h, const struct node *n, struct why *why);
 /* Stops a daemon. `for_good` also disables its unit. */

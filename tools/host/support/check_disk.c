@@ -172,8 +172,8 @@ static void check_capacity(const struct examination *e, const struct place *p)
         return;
 
     why_set(&advice, "Run qbd disk grow %s.", label.name);
-    finding_add(p->topic, label.has_capacity ? SEVERITY_OK : SEVERITY_WARNING,
-                label.has_capacity ? "" : advice.text,
+    finding_add(p->topic, label.capacity_bytes ? SEVERITY_OK : SEVERITY_WARNING,
+                label.capacity_bytes ? "" : advice.text,
                 "%s is limited by its capacity of %s, on a file system of %s", p->topic.subject,
                 units_size(label.limit_bytes).s, units_size(total).s);
 }

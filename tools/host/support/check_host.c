@@ -18,7 +18,7 @@
 #include "tools/lib/common/program.h"
 #include "tools/device/frontend.h"
 #include "tools/host/setup/service.h"
-#include "tools/host/setup/system_check.h"
+#include "tools/host/joining/system_check.h"
 #include "tools/host/support/checks.h"
 #include "tools/host/support/subtask.h"
 

@@ -11,7 +11,7 @@
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "tools/lib/common/terminal.h"
-#include "tools/host/setup/setup.h"
+#include "tools/host/joining/setup.h"
 #include "tools/host/support/checks.h"
 #include "tools/host/support/subtask.h"
 

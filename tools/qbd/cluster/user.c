@@ -64,6 +64,8 @@ static int add_user(struct invocation *in)
 
     json_t *body = json_pack("{s:s, s:s, s:o}", "name", name, "role", role, "password", password);
     json_t *reply = verb_call(in, "POST", body, "/v1/users");
+    if (json_is_false(json_object_get(reply, "changed")))
+        return output_result(in, reply, "the user %s exists already; nothing was changed", name);
     if (in->option[VERB_CSI])
         return output_result(in, reply, "added the user %s for the CSI driver", name);
     return output_result(in, reply,

@@ -3,8 +3,8 @@
  * trouble later. qbd doctor reports them, and qbd cluster init and join warn of them.
  *
  * Invariant: a check changes nothing, and loads no kernel module. */
-#ifndef QBD_TOOLS_HOST_SETUP_SYSTEM_CHECK_H
-#define QBD_TOOLS_HOST_SETUP_SYSTEM_CHECK_H
+#ifndef QBD_TOOLS_HOST_JOINING_SYSTEM_CHECK_H
+#define QBD_TOOLS_HOST_JOINING_SYSTEM_CHECK_H
 
 #include "tools/host/setup/host.h"
 

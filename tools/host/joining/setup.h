@@ -3,13 +3,13 @@
  * adopt and grow disks. Each checks its input before it changes anything, and continues where an
  * interrupted call has ended.
  * A result of type int is 0, or -1 with the reason in `why`. */
-#ifndef QBD_TOOLS_HOST_SETUP_SETUP_H
-#define QBD_TOOLS_HOST_SETUP_SETUP_H
+#ifndef QBD_TOOLS_HOST_JOINING_SETUP_H
+#define QBD_TOOLS_HOST_JOINING_SETUP_H
 
 #include "tools/host/setup/nodes.h"
 
-/* `h` has the host directory and the choices of the command line. An empty text selects its
- * default. */
+/* `h` has the host directory and the choices of the command line. An empty text or 0 selects
+ * its default. */
 MUST_USE int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life_s,
                         struct why *why);
 MUST_USE int setup_join(struct host *h, const char *token, struct new_disks *disks,

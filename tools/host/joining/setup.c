@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See setup.h. host.json is written when the credentials are complete. From then on, a repeated
  * command uses the choices in that file. */
-#include "tools/host/setup/setup.h"
+#include "tools/host/joining/setup.h"
 
 #include <pwd.h>
 #include <unistd.h>
@@ -11,6 +11,7 @@
 #include "base/util/text.h"
 #include "base/util/version.h"
 #include "base/util/units.h"
+#include "tools/host/joining/repeat.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/host/setup/address.h"
 #include "tools/host/setup/credentials.h"
@@ -18,7 +19,7 @@
 #include "tools/host/setup/operator_key.h"
 #include "tools/host/setup/replica_calls.h"
 #include "tools/host/setup/service.h"
-#include "tools/host/setup/system_check.h"
+#include "tools/host/joining/system_check.h"
 
 #define DISK_WAIT_MS 60000u
 #define DISK_POLL_MS 100u
@@ -59,7 +60,7 @@ int setup_complete_host(struct host *h, const char *peer, struct why *why)
 }
 
 /* Loads the host that an earlier command has set up, and refuses options that contradict it. */
-static int load_earlier_host(struct host *h, struct why *why)
+static int load_earlier_host(struct host *h, const struct new_disks *disks, struct why *why)
 {
     struct host wanted = *h;
     if (host_load(h, why) < 0)
@@ -72,7 +73,7 @@ static int load_earlier_host(struct host *h, struct why *why)
                        h->name);
 
     if (!wanted.name[0] || strcmp(wanted.name, h->name) == 0)
-        return 0;
+        return disks->is_strict ? repeat_check_host(h, &wanted, why) : 0;
 
     /* Another name may mean that the host was removed, which needs different advice. */
     if (host_check_not_removed(h, why) < 0)
@@ -96,6 +97,8 @@ int setup_begin(const struct host *h, bool joined, struct new_disks *disks, stru
             h->name);
 
     if (nodes_check_disks(h, disks, why) < 0 || service_prepare(h, why) < 0)
+        return -1;
+    if (disks->is_strict && repeat_check_disks(h, disks, why) < 0)
         return -1;
 
     /* The warnings come before the question and before any change. */
@@ -237,6 +240,27 @@ static int write_first_book(const struct host *h, struct why *why)
     return err ? -1 : 0;
 }
 
+/* A repeated qbd cluster init adds no disk, because the user may have meant a new cluster. */
+static int init_again(struct host *h, struct new_disks *disks, struct why *why)
+{
+    if (host_check_not_removed(h, why) < 0 || nodes_check_disks(h, disks, why) < 0)
+        return -1;
+    for (unsigned i = 0; i < disks->n; i++)
+        if (!disks->node[i].name[0])
+            return why_set(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
+                           h->dir);
+
+    if (setup_begin(h, true, disks, why) < 0)
+        return -1;
+    bool is_complete = repeat_is_complete(h, disks);
+    if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0)
+        return -1;
+
+    printf("%s is already in a cluster; %s.\n", h->name,
+           is_complete && !disks->has_changed ? REPEAT_UNCHANGED : "its daemons now run");
+    return 0;
+}
+
 int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life_s, struct why *why)
 {
     bool joined = host_has_joined(h);
@@ -246,17 +270,19 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
     TEXT_SET(h->role, "manager");
     command_random_uuid(&h->cluster);
 
-    if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, NULL, why)) < 0)
+    if ((joined ? load_earlier_host(h, disks, why) : setup_complete_host(h, NULL, why)) < 0)
+        return -1;
+    if (joined && certificate_life_s &&
+        repeat_check_certificate_life(h, (uint64_t)certificate_life_s, why) < 0)
         return -1;
     if (!h->founding)
-        return why_set(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
-                       h->dir);
+        return init_again(h, disks, why);
 
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
 
-    if (credentials_found(h, certificate_life_s, why) < 0 ||
-        (!joined && write_first_book(h, why) < 0))
+    int64_t life_s = certificate_life_s ? certificate_life_s : PKI_HOST_DAYS * PKI_DAY_S;
+    if (credentials_found(h, life_s, why) < 0 || (!joined && write_first_book(h, why) < 0))
         return why_append(why, SETUP_REPEAT);
     if (setup_bring_up(h, disks, why) < 0 || found_catalog(h, why) < 0 ||
         wait_for_disks(h, disks, why) < 0)
@@ -296,7 +322,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     bool has_disks = disks->n > 0;
     TEXT_SET(h->role, has_disks || t.reinstalls ? "storage" : "client");
     h->cluster = t.cluster;
-    if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, t.manager[0], why)) < 0)
+    if ((joined ? load_earlier_host(h, disks, why) : setup_complete_host(h, t.manager[0], why)) < 0)
         return -1;
 
     if (!uuid_equal(&h->cluster, &t.cluster))
@@ -314,6 +340,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
 
     /* A repeated command needs no token if the earlier one has got working credentials. */
     bool has_credentials = joined && credentials_work(h);
+    bool is_complete = has_credentials && repeat_is_complete(h, disks);
     if (!has_credentials && credentials_join(h, &t, why) < 0) {
         if (!had_dir && unlink(host_path(h, "lock").s) == 0)
             rmdir(h->dir);
@@ -323,6 +350,11 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0 ||
         operator_key_renew(h, why) < 0)
         return why_append(why, SETUP_REPEAT);
+
+    if (is_complete && !disks->has_changed) {
+        printf("%s has joined the cluster earlier; " REPEAT_UNCHANGED ".\n", h->name);
+        return 0;
+    }
 
     const char *storage_kind = h->witness ? "witness" : "storage";
     printf("%s has joined the cluster as a %s host%s.\n", h->name,
@@ -350,6 +382,7 @@ int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
         host_check_level(h, why) < 0)
         return -1;
 
+    bool is_complete = repeat_has_disks(h, disks) && !disks->trusts_copies;
     int err = nodes_add_disks(h, disks, why);
     for (unsigned i = 0; i < disks->n && !err; i++)
         err = service_start_node(h, &disks->node[i], why);
@@ -364,7 +397,8 @@ int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
         return -1;
 
     for (unsigned i = 0; i < disks->n; i++)
-        printf("The disk %s is in the cluster.\n", disks->node[i].name);
+        printf("The disk %s is in the cluster%s.\n", disks->node[i].name,
+               is_complete && !disks->has_changed ? " already; " REPEAT_UNCHANGED : "");
     return 0;
 }
 

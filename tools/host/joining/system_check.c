@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See system_check.h. */
-#include "tools/host/setup/system_check.h"
+#include "tools/host/joining/system_check.h"
 
 #include <unistd.h>
 
