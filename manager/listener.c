@@ -10,6 +10,7 @@
 #include "manager/control/control.h"
 #include "manager/routes/routes.h"
 #include "manager/inventory/reach.h"
+#include "manager/schedule/target_test.h"
 
 #define CALLERS_MAX 8192u
 
@@ -101,6 +102,7 @@ static void on_status(struct caller *c, const struct msg *request)
                   "leader", leader_name(m), "time_s", (json_int_t)record_now_s(m->reactor));
     json_object_set_new(status, "findings", findings_copy(book_findings(m->book)));
     outage_describe(m->outages, status);
+    target_tests_describe(m->target_tests, status);
     reach_describe(m->inventory, manager_now(m), status);
 
     char *text = json_dumps(status, JSON_COMPACT);

@@ -13,6 +13,7 @@
 #include "manager/schedule/claims.h"
 #include "manager/schedule/default_schedule.h"
 #include "manager/schedule/scheduler.h"
+#include "manager/schedule/target_test.h"
 #include "nbdserver/volume/volume.h"
 
 #define CLOSE_POLL_NS (2 * NS_PER_MS)
@@ -34,6 +35,7 @@ static struct manager_timing with_defaults(struct manager_timing t)
 static void on_tick(struct manager *m)
 {
     outage_watch_tick(m->outages);
+    target_tests_tick(m->target_tests);
     if (!manager_leads(m))
         return;
 
@@ -98,6 +100,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->inventory = inventory_new(m->book);
     m->collector = collector_start(r, m->rpc, m->inventory);
     m->scheduler = schedules_open(m, o->launcher);
+    m->target_tests = target_tests_new(m, o->launcher);
     m->mirrors = mirrors_new(m, o->launcher);
     m->outages = outage_watch_new(m);
     m->logins = logins_new();
@@ -155,6 +158,7 @@ void manager_free(struct manager *m)
     host_reports_clear(&m->host_reports);
     leftovers_clear(m);
     outage_watch_free(m->outages);
+    target_tests_free(m->target_tests);
     logins_free(m->logins);
     inventory_free(m->inventory);
     free(m);

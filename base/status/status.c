@@ -149,6 +149,22 @@ static const struct field frontend_fields[] = {
     {0},
 };
 
+const struct field status_place_fields[] = {
+    {FIELD("target", backup_place, target)},     {FIELD("key_file", backup_place, key_file)},
+    {FIELD("used", backup_place, is_used)},      {FIELD("pattern", backup_place, pattern)},
+    {FIELD("snapshot", backup_place, snapshot)}, {0},
+};
+
+const struct field status_tested_fields[] = {
+    {FIELD("target", tested_place, target)},
+    {FIELD("key_file", tested_place, key_file)},
+    {FIELD("error", tested_place, error)},
+    {FIELD("key_id", tested_place, key_id)},
+    {FIELD("has_backup", tested_place, has_backup)},
+    {FIELD("lacks_backup", tested_place, lacks_backup)},
+    {0},
+};
+
 static const struct field manager_fields[] = {
     {FIELD("leads", daemon_status, leads)},
     {FIELD("can_lead", daemon_status, can_lead)},
@@ -158,6 +174,8 @@ static const struct field manager_fields[] = {
     {FIELD_LIST_OF(status_identity_fields, "unreached", daemon_status, unreached),
      .optional = true},
     {FIELD_LIST_OF(status_identity_fields, "unsteady", daemon_status, unsteady), .optional = true},
+    {FIELD_LIST_OF(status_place_fields, "places", daemon_status, places), .optional = true},
+    {FIELD_LIST_OF(status_tested_fields, "tested", daemon_status, tested), .optional = true},
     {0},
 };
 

@@ -88,6 +88,24 @@ struct scrub_findings {
     size_t n_groups;
 };
 
+/* A target with its key file, which the leader asks all managers to test
+ * (manager/schedule/target_test.h). */
+struct backup_place {
+    const char *target, *key_file; /* The latter may be "". */
+    bool is_used;                  /* A schedule has made a backup there. */
+    /* The target has a backup that matches the pattern, of this snapshot or a later one. Both are
+     * "" if none is known. */
+    const char *pattern, *snapshot;
+};
+
+/* The result of a manager's last test of such a place. */
+struct tested_place {
+    const char *target, *key_file;
+    const char *error;  /* Or "". */
+    const char *key_id; /* It differs between two keys. It is "" without a key or after an error. */
+    bool has_backup, lacks_backup; /* Neither is true if the leader has named none. */
+};
+
 struct daemon_status {
     json_t *json;
     const char *bad_key;
@@ -122,12 +140,16 @@ struct daemon_status {
     uint64_t wall_clock_s; /* At inventory_node.status_ns, or 0. */
     struct uuid *unreached, *unsteady;
     size_t n_unreached, n_unsteady;
+    struct backup_place *places; /* Only the leader has them. */
+    struct tested_place *tested;
+    size_t n_places, n_tested;
 };
 
 /* The tables of the structs above, for fields_encode(). */
 extern const struct field status_problem_fields[], status_report_fields[],
     status_unreadable_fields[], status_lookup_fields[], status_outage_fields[],
-    status_identity_fields[], status_remote_client_fields[], status_local_client_fields[];
+    status_identity_fields[], status_remote_client_fields[], status_local_client_fields[],
+    status_place_fields[], status_tested_fields[];
 
 /* Returns true if a device with this --fail-after still waits when its front end is back. */
 static inline bool status_outlasts_restart(uint32_t fail_after_s)

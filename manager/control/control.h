@@ -283,6 +283,7 @@ struct manager {
     bool (*needs_tombstone)(const struct managed_volume *v);
     struct scheduler *scheduler;
     struct target_copies *target_copies;
+    struct target_tests *target_tests;
     struct mirrors *mirrors;
     struct cluster_observer *observer; /* NULL unless term.leading is true. */
     struct outage_watch *outages;

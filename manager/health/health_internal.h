@@ -156,6 +156,9 @@ struct schedule_counts {
 };
 struct schedule_counts health_check_schedules(const struct health_input *in, struct problems *p);
 
+/* Adds the problems that the managers' tests of the targets and the keys have found. */
+void health_check_targets(const struct health_input *in, struct problems *p);
+
 struct backup_counts {
     uint64_t n, by_state[N_COVERAGE_STATES]; /* `n` lacks the volumes that are left out. */
     uint64_t oldest_s;                       /* The greatest age of a recent backup. */

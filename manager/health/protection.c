@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The problems of schedules, and the volumes without a backup. manager/watch/coverage.c judges
- * each of them. */
+/* The problems of schedules and of their targets, and the volumes without a backup.
+ * manager/watch/coverage.c judges each schedule and each volume. */
 #include "manager/health/health_internal.h"
 
 #define DAY_S 86400u
@@ -41,6 +41,63 @@ struct schedule_counts health_check_schedules(const struct health_input *in, str
                      "the expired backups of a destroyed volume cannot be deleted: %s",
                      in->expiry_error);
     return counts;
+}
+
+/* ---- the managers' tests of the targets ---- */
+
+/* Returns NULL unless the manager has tested the same target with the same key file. */
+static const struct tested_place *find_test(const struct inventory_node *manager,
+                                            const struct tested_place *like)
+{
+    for (size_t i = 0; manager->up && i < manager->status.n_tested; i++) {
+        const struct tested_place *t = &manager->status.tested[i];
+        if (strcmp(t->target, like->target) == 0 && strcmp(t->key_file, like->key_file) == 0)
+            return t;
+    }
+    return NULL;
+}
+
+/* A backup that no manager sees was deleted, which its schedule finds out. Two keys can both pass
+ * their tests only while the target has no backup yet, and the leader's key would then decide. */
+static struct why compare_tests(const struct inventory *inv, const struct tested_place *own)
+{
+    struct why why = {""};
+    for (uint32_t i = 0; i < inv->managers.n; i++) {
+        const struct inventory_node *other = inv->managers.at[i];
+        const struct tested_place *t = find_test(other, own);
+        if (!t || *t->error)
+            continue;
+
+        if (other->status.leads && strcmp(t->key_id, own->key_id) != 0)
+            why_set(&why, "its key file %s has another key than that on the host %s", own->key_file,
+                    other->node.host);
+        else if (own->lacks_backup && t->has_backup)
+            why_set(&why,
+                    "it lacks the newest backup there, which the host %s sees, so the two hosts "
+                    "have different places under this name",
+                    other->node.host);
+    }
+    return why;
+}
+
+void health_check_targets(const struct health_input *in, struct problems *p)
+{
+    const struct inventory *inv = in->inventory;
+    for (uint32_t i = 0; i < inv->managers.n; i++) {
+        const struct inventory_node *m = inv->managers.at[i];
+        for (size_t k = 0; m->up && !inventory_is_removed(m) && k < m->status.n_tested; k++) {
+            const struct tested_place *t = &m->status.tested[k];
+            struct why difference = compare_tests(inv, t);
+            const char *cause = *t->error ? t->error : difference.text;
+            if (*cause)
+                problems_add(p, HEALTH_WARNING, "manager_cannot_back_up", m->node.host,
+                             "Give the host of each manager the same key file, and the same share "
+                             "or credentials (docs/guide/schedules.md). Otherwise backups fail "
+                             "while this manager leads. It repeats its test by itself.",
+                             "the manager on this host cannot make backups in %s: %s", t->target,
+                             cause);
+        }
+    }
 }
 
 /* ---- backups ---- */

@@ -220,6 +220,7 @@ json_t *health_status(const struct health_input *in)
     health_check_outages(in, &p);
     health_check_leftovers(in, &p);
     t.schedules = health_check_schedules(in, &p);
+    health_check_targets(in, &p);
     t.backups = health_check_backups(in, &p);
     health_check_mirrors(in, &p);
 

@@ -20,8 +20,8 @@
 #define BACKUP_RUNS_SHARED 3u
 #define BACKUP_RUNS_ACTIVE_MAX 8u
 #define BACKUP_RUNS_MAX 64u
-#define BACKUP_GIVE_UP_NS (600 * NS_PER_S) /* A job without progress is canceled after this time. \
-                                            */
+/* A job without progress is canceled after this time. */
+#define BACKUP_GIVE_UP_NS (600 * NS_PER_S)
 
 /* What the scheduler needs from its manager. */
 struct scheduler_host {

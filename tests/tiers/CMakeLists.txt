@@ -121,6 +121,7 @@ set(rows
   "cluster/restore_cluster      full     nightly  -     25"
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
+  "cluster/default_backups      nightly  -        -     90"
   "cluster/snapshot_postgres    nightly  -        -     100"
   "cluster/together             nightly  nightly  -     20"
   "cluster/together_postgres    nightly  -        -     120"

@@ -82,7 +82,7 @@ def test_nothing_is_lost(a):
     piped = a.qbd("volume", "list").stdout
     rows = [line.split() for line in piped.splitlines()]
     require([len(row) for row in rows] == [13] * 4 and "CONNECTED" in rows[0], piped)
-    require(all(row[9] == "pve-node-01-disk1,pve-node-02-disk1" for row in rows[1:]), piped)
+    require(all(row[-1] == "pve-node-01-disk1,pve-node-02-disk1" for row in rows[1:]), piped)
     for output in on_terminal(a, "volume list --wide"), on_terminal(a, "volume list", 300):
         require(output.splitlines()[0].split() == rows[0] and output.count("\n") == 4, output)
     events = a.qbd("events", GUEST).stdout

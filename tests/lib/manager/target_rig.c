@@ -89,6 +89,13 @@ static json_t *prune(const struct launch *l)
                      newest ? json_pack("{ss}", "snapshot", newest) : NULL);
 }
 
+static json_t *test(const struct launch *l)
+{
+    bucket.n_tests++;
+    return json_pack("{sb ss?}", "exists", json_array_size(bucket.backups) > 0, "newest_snapshot",
+                     find_newest(operand(l, 1)));
+}
+
 static bool has_verb(const struct launch *l, const char *verb)
 {
     return verb && strcmp(l->arguments[0], verb) == 0;
@@ -109,7 +116,10 @@ static struct child *start_child(struct launcher *self, const struct launch *l, 
     bool saves = has_verb(l, "save-config");
     bucket.n_saves += saves;
 
-    json_auto_t *result = saves ? json_object() : has_verb(l, "create") ? create(l) : prune(l);
+    json_auto_t *result = saves                   ? json_object()
+                          : has_verb(l, "create") ? create(l)
+                          : has_verb(l, "test")   ? test(l)
+                                                  : prune(l);
     json_dumpb(result, c->output[CHILD_STDOUT], sizeof c->output[0] - 1, 0);
     c->state = CHILD_SUCCEEDED;
     return c;

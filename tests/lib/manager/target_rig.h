@@ -12,6 +12,7 @@ extern struct target_rig {
     const char *failing_verb; /* Commands with this verb fail. */
     const char
         *hanging_verb; /* Those with this one do nothing, and end only if they are stopped. */
+    unsigned n_tests;  /* The commands `test` that have succeeded. */
 } bucket;
 
 /* m1 leads, and db has no data. */

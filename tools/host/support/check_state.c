@@ -15,7 +15,7 @@
 static int print_failed_rehearsals(const void *argument, struct why *why)
 {
     static const char *const codes[] = {"path_broken", "state_unwritable", "renewal_fails",
-                                        "address_changed"};
+                                        "address_changed", "manager_cannot_back_up"};
     const struct examination *e = argument;
     struct api_client api = {.book = e->cluster->book, .tls_dir = e->cluster->tls};
     json_auto_t *status = api_client_call(&api, "GET", "/v1/status", NULL, why);

@@ -60,6 +60,8 @@ int command_backup(int argc, char **argv)
          "temporary file in $TMPDIR or /var/tmp, and never change the backup."},
         {"save-config", "TARGET", "Store the cluster's configuration", verb_save_config,
          .options = {COMMON}, .is_hidden = true},
+        {"test", "TARGET [PATTERN]", "Test this host's key and access to a target",
+         verb_test_target, .options = {COMMON}, .is_hidden = true},
     };
 
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);

@@ -82,5 +82,6 @@ int verb_restore_backup(struct invocation *in);
 int verb_restore_cluster(struct invocation *in);
 int verb_save_config(struct invocation *in);
 int verb_open_backup(struct invocation *in);
+int verb_test_target(struct invocation *in);
 
 #endif

@@ -121,10 +121,10 @@ int display_list_volumes(struct invocation *in)
                                {"ATTACHED_TO", "attached_text", COLUMN_ALWAYS},
                                {"CONNECTED", "connected", COLUMN_MEDIUM},
                                {"BASE", "base_text", COLUMN_LOW},
-                               {"DISKS", "disks", COLUMN_LOW},
                                {"CLASS", "effective_class", COLUMN_LOW},
                                {"SCHEDULE", "schedules", COLUMN_MEDIUM},
                                {"LAST_BACKUP", "backup_age_text", COLUMN_HIGH},
+                               {"DISKS", "disks", COLUMN_LOW},
                                {0}, /* For the erasure code, if a volume has one. */
                                {0}, /* For the writer, likewise. */
                                {0}};

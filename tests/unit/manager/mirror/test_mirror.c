@@ -286,6 +286,36 @@ TEST(a_new_volume_joins_the_history_of_the_others)
     assert_int_equal(json_count(schedule, "keep"), 7);
 }
 
+static bool has_default_schedule(unsigned site)
+{
+    json_t *all = ask("GET /v1/schedules?volume_id=%" PRIu64, volume_id(site, "db"));
+    for (size_t i = 0; i < json_array_size(all); i++)
+        if (json_flag(json_array_get(all, i), "by_default"))
+            return true;
+    return false;
+}
+
+TEST(the_default_schedule_runs_only_at_the_primary)
+{
+    for (unsigned site = A; site <= B; site++) {
+        rig_select(site);
+        ask("PUT /v1/schedule-templates/gold {'every':'10s','keep':100}");
+        ask("PATCH /v1/settings {'default-schedule':'gold'}");
+        pass_s(3);
+        assert_int_equal(has_default_schedule(site), site == A);
+    }
+
+    must_order(A, "demote", false);
+    must_order(B, "promote", false);
+    pass_s(3);
+    assert_true(has_default_schedule(B));
+    assert_false(has_default_schedule(A));
+
+    size_t n_snapshots = json_array_size(snapshots_named(A, "db", "auto-"));
+    pass_s(40);
+    assert_int_equal(json_array_size(snapshots_named(A, "db", "auto-")), n_snapshots);
+}
+
 TEST(a_volume_that_was_taken_out_can_return)
 {
     offer_new_volume();

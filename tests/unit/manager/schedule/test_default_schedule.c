@@ -428,3 +428,32 @@ TEST(a_schedule_refuses_a_wrong_zone_and_backup_options_without_a_target)
         ask("PUT " VOLUME "/schedule {'every':'1d','keep':1,'at':'02:00 Asia/Kolkata'}", db);
     assert_non_null(strstr(json_text(s, "next_at"), "T20:30:00Z"));
 }
+
+/* ---- the managers' tests of the target ---- */
+
+TEST(each_manager_tests_the_target_once_a_minute)
+{
+    set_default();
+    pass_s(10);
+    assert_int_equal(bucket.n_tests, 3);
+
+    pass_s(2 * EVERY_S);
+    bucket.n_tests = 0;
+    pass_s(122);
+    assert_in_range(bucket.n_tests, 6, 9);
+    expect_healthy();
+}
+
+TEST(a_test_that_hangs_is_a_problem_and_blocks_nothing)
+{
+    bucket.hanging_verb = "test";
+    set_default();
+    pass_s(4 * EVERY_S + 5);
+    assert_int_equal(target_count_backups(db), 3);
+    json_t *problem = expect_problem("manager_cannot_back_up", "h3", "the same key file");
+    assert_non_null(strstr(json_text(problem, "message"), "has not answered"));
+
+    bucket.hanging_verb = NULL;
+    pass_s(75);
+    expect_healthy();
+}
