@@ -119,6 +119,7 @@ set(rows
   "cluster/backup_places        nightly  -        -     20"
   "cluster/restore_choices      nightly  -        -     60"
   "cluster/restore_cluster      full     nightly  -     25"
+  "cluster/restore_cluster_s3   nightly  -        -     200"
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
   "cluster/default_backups      nightly  -        -     90"

@@ -15,6 +15,7 @@
 #define CONTENT_MAX_BYTES (8u << 20)
 #define FILES_MAX 250000u
 #define FILES_TRIED 16u
+#define UNFINISHED_MAX_S 3600
 #define SNAPSHOT_TIME_STEP_MS 1000u /* The time of a snapshot has whole seconds. */
 
 struct tag saved_config_tag(const struct repo *r, const char *cluster)
@@ -158,10 +159,7 @@ static int put(struct repo *r, const json_t *state, struct why *why)
                            json_count(state, "sequence"),
                            seal_name(&r->keys, SEAL_MANIFEST, &content)};
 
-    /* A crash may leave an unfinished file, which a prune frees only in a lineage with an index. */
-    int err = repo_begin_index(&(struct lineage){r, f.cluster}, why);
-    if (!err)
-        err = t->ops->put(t, key_of(&f).s, &stored, PUT_REPLACE, why);
+    int err = t->ops->put(t, key_of(&f).s, &stored, PUT_REPLACE, why);
     free(text);
     free(stored.p);
     if (!err)
@@ -293,8 +291,26 @@ static int expire_cluster(struct repo *r, const struct saved_files *own, const s
     if (err || n_kept > 0 || has_own_backup_in(r, last, list, all_time))
         return err;
 
-    err = t->ops->remove(t, key_of(last).s, why);
-    return err ? err : repo_remove_index(&(struct lineage){r, last->cluster}, why);
+    return t->ops->remove(t, key_of(last).s, why);
+}
+
+static void note_unfinished(void *user, const struct target_entry *e)
+{
+    struct uuid id;
+    if (hex_parse(e->name, &id, sizeof id) && e->modified_s < time(NULL) - UNFINISHED_MAX_S)
+        json_array_append_new(user, json_sprintf(TARGET_UNFINISHED "%s", e->name));
+}
+
+/* A garbage collection would take the file of a crashed writer for data without a manifest. */
+static int remove_unfinished(const struct lineage *l, struct why *why)
+{
+    struct target *t = l->repo->target;
+    json_auto_t *names = json_array();
+    int err = t->ops->list(t, repo_key(l, REPO_OBJECTS, TARGET_UNFINISHED).s, FILES_MAX,
+                           note_unfinished, names, why);
+    for (size_t i = 0; !err && i < json_array_size(names); i++)
+        err = t->ops->remove(t, repo_key(l, REPO_OBJECTS, json_text_at(names, i)).s, why);
+    return err;
 }
 
 int saved_config_expire(struct repo *r, const struct tag *only, struct why *why)
@@ -309,7 +325,9 @@ int saved_config_expire(struct repo *r, const struct tag *only, struct why *why)
     for (size_t i = 0; !err && i < all.n;) {
         struct saved_files rest = {all.file + i, all.n - i};
         struct saved_files own = saved_config_select(&rest, &rest.file->cluster);
-        if (!only || tag_equal(only, &own.file->cluster))
+        if (!only)
+            err = remove_unfinished(&(struct lineage){r, own.file->cluster}, why);
+        if (!err && (!only || tag_equal(only, &own.file->cluster)))
             err = expire_cluster(r, &own, &list, why);
         i += own.n;
     }

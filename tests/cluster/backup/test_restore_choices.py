@@ -188,8 +188,11 @@ def retention_and_damage(t, c):
     delete_all(c)
     c.tool("schedule", "resume", "--all")
     os.remove(states()[-1])
+    unfinished = f"{target}/objects/{os.path.basename(cluster)}.unfinished-{'0' * 32}"
+    with open(unfinished, "w"):
+        os.utime(unfinished, (0, 0))
     c.tool("backup", "prune", target, "--keep", 0, "--yes")
-    require(states() == [], states())
+    require(states() == [] and not os.path.exists(unfinished), states())
 
 
 def damaged_volume(t, c, target):
