@@ -161,6 +161,12 @@ def scenario(t):
         c.qbd("backup", "restore", target, f"wide@{name}", name)
         require_contents(c.uri(name), work.snapshots[f"wide@{name}"])
         run(["qemu-img", "compare", "-f", "raw", "-F", "raw", c.uri(name), c.uri(f"wide@{name}")])
+
+    # The earlier release must leave the saved configuration alone.
+    saved = os.listdir(f"{target}/configurations")
+    run([old / "qbd", "backup", "prune", target, "--keep=1", "--yes"])
+    run([old / "qbd", "backup", "verify", target])
+    require(saved and os.listdir(f"{target}/configurations") == saved, "a configuration is gone")
     a.wait_healthy()
 
 

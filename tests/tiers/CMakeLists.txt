@@ -120,6 +120,7 @@ set(rows
   "cluster/restore_choices      nightly  -        -     60"
   "cluster/restore_cluster      full     nightly  -     25"
   "cluster/restore_cluster_s3   nightly  -        -     200"
+  "cluster/restore_page         nightly  -        -     20"
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
   "cluster/default_backups      nightly  -        -     90"

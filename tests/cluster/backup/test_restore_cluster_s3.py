@@ -14,7 +14,7 @@ from minio_server import start_minio
 from qbdtest import main, require, say, wait_until
 
 TARGET = "s3://bucket/qbd"
-DISKS = ["--replicas", 5]
+DISKS = ["--replicas", 5, "--capacity", "4G"]  # Small disks make a volume wide sooner.
 N_VOLUMES = 50
 LAYOUTS = [
     ["8M", "--replicas", 1, "--sector-size", 512],
@@ -53,7 +53,7 @@ def create_volumes(t, c):
         c.create(f"v{i:02}", *LAYOUTS[i % len(LAYOUTS)])
         images[f"v{i:02}"] = lost.fill(t, c, f"v{i:02}", lost.LARGE_BLOCKS if i == 21 else 16)
 
-    c.create("wide", "3G")
+    c.create("wide", "3G", "--replicas", 3)
     require(c.status("wide")["part_count"] > 1, "the volume has only one part")
     images["wide"] = lost.fill(t, c, "wide")
     for origin in "v02", "v04":
