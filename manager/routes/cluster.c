@@ -5,6 +5,7 @@
 #include "base/rpc/book_json.h"
 #include "manager/routes/routes.h"
 #include "manager/inventory/reach.h"
+#include "manager/schedule/default_schedule.h"
 
 void route_get_book(struct api_request *rq)
 {
@@ -186,6 +187,10 @@ void route_change_settings(struct api_request *rq)
         !proposal_check(rq, (struct proposal){SETTINGS_KIND, "cluster", .changes = rq->body}) ||
         !request_check_stored(rq, settings_update(rq->manager, rq->body)))
         return;
+
+    /* A list of the schedules that follows this request then shows its effect. */
+    if (json_object_get(rq->body, DEFAULT_SCHEDULE))
+        default_schedule_tick(rq->manager);
 
     json_t *after = settings_describe(rq->manager);
     rq->without_event |= json_equal(before, after);

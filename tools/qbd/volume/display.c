@@ -124,7 +124,7 @@ int display_list_volumes(struct invocation *in)
                                {"CLASS", "effective_class", COLUMN_LOW},
                                {"SCHEDULE", "schedules", COLUMN_MEDIUM},
                                {"LAST_BACKUP", "backup_age_text", COLUMN_HIGH},
-                               {"DISKS", "disks", COLUMN_LOW},
+                               {"DISKS", "disks", COLUMN_MEDIUM},
                                {0}, /* For the erasure code, if a volume has one. */
                                {0}, /* For the writer, likewise. */
                                {0}};

@@ -85,6 +85,7 @@ TEST(existing_new_cloned_and_restored_volumes_get_backups_under_any_leader)
 {
     ask("POST " VOLUME "/snapshots {'name':'s'}", db);
     set_default();
+    assert_int_equal(json_array_size(schedules_of(db)), 1);
     uint64_t fresh = create("fresh"), restored = create("incomplete-restore-0123abcd-old");
     uint64_t clone = id_of(ask(
         "POST /v1/volumes {'name':'clone','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}", db));
