@@ -74,7 +74,8 @@ unit_tests(nbdserver/service admission snapshot_exports socket_users limiter
 unit_tests(nbdserver requests labels failover sockets writer_lock USES client_rig)
 unit_tests(nbdserver/service service threads USES volume_harness nbd_harness PkgConfig::JANSSON)
 
-unit_tests(tools backup bench* book_refresh histogram client disk_user freeze queue USES qbd_tools)
+unit_tests(tools backup bench* book_refresh cluster_needs histogram client disk_user freeze queue
+  USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
 unit_tests(tools api_client child closer distro drive_link driver_faults firewall founding sandbox
   scheduler USES qbd_tools)

@@ -216,6 +216,39 @@ def damaged_volume(t, c, target):
     require(lost.volume_names(c) == ["a", "b"], lost.volume_names(c))
 
 
+def schedules_and_clusters(t, c, other):
+    target = t.path("shared")
+    settings = ["--every", "1d", "--keep", 2, "--backup", target]
+    for name in "db", "own", "out", "wal":
+        c.create(name, "4M", "--clients", lost.LOCAL)
+    images = {name: lost.fill(t, c, name) for name in ("db", "own", "out", "wal")}
+    c.tool("volume", "set", "out", "default-schedule", "off")
+    c.tool("schedule", "set", "db,wal", *settings)
+    c.tool("schedule", "set", "--template", "gold", *settings)
+    c.tool("volume", "set", "own", "schedule", "gold")
+    wait_until("the backups", lambda: all(s["last_backup"] for s in c.json("schedule", "list")))
+    c.tool("cluster", "set", "default-schedule", "gold", "--yes")
+
+    say("the list of a schedule comes from one instant, although each volume has a newer backup")
+    for name in "db", "wal":
+        lost.fill(t, c, name)
+    for name in "db", "wal", "out":
+        c.tool("backup", "create", name, target)
+    expected, cluster = lost.export(c), c.json("status")["cluster"]
+    lost.destroy(c)
+    other.create("theirs", "4M")
+    other.tool("backup", "create", "theirs", target)
+    delete_all(other)
+
+    refused(restore(other, target, "--all"), "several clusters")
+    result = restore(other, target, "--all", "--cluster", cluster[:8])
+    require("add --yes" in result.stderr and not lost.is_paused(other), result)
+    result = other.tool("backup", "restore", target, "--all", "--cluster", cluster[:8], "--yes")
+    require("theirs@" in result.stdout and "is not used" in result.stderr, result)
+    lost.require_images(other, images)
+    lost.require_same_export(other, expected)
+
+
 def scenario(t):
     target, key = t.path("backups"), lost.write_key(t)
     old, new = lost.start_empty(t, "old"), lost.start_empty(t, "new", "--managers", 2)
@@ -224,6 +257,9 @@ def scenario(t):
     third = second_generation(t, old, new, target, key, images)
     retention_and_damage(t, third)
     damaged_volume(t, third, t.path("damaged"))
+    delete_all(third)
+    third.tool("schedule", "resume", "--all")
+    schedules_and_clusters(t, third, lost.start_empty(t, "other"))
 
 
 main(scenario)

@@ -92,7 +92,7 @@ TEST(the_requests_of_the_api_have_the_properties_of_the_table)
     check_request("paths /v1/volumes post" BODY, PROPERTY_AT_CREATION,
                   " name size_bytes from force ");
     check_request("paths /v1/volumes/{id} patch" BODY, PROPERTY_CHANGES,
-                  " name size_bytes shrink restore add_clients remove_clients ");
+                  " name size_bytes shrink restore restored_from add_clients remove_clients ");
     check_request("paths /v1/mirrors post" BODY, PROPERTY_AT_MIRROR,
                   " volumes to from every_seconds ");
 }
