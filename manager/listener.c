@@ -7,6 +7,7 @@
 #include "base/discovery/discovery.h"
 #include "base/rpc/findings.h"
 #include "base/util/must.h"
+#include "manager/config/keeper.h"
 #include "manager/control/control.h"
 #include "manager/routes/routes.h"
 #include "manager/inventory/reach.h"
@@ -103,6 +104,7 @@ static void on_status(struct caller *c, const struct msg *request)
     json_object_set_new(status, "findings", findings_copy(book_findings(m->book)));
     outage_describe(m->outages, status);
     target_tests_describe(m->target_tests, status);
+    keeper_describe(m->keeper, status);
     reach_describe(m->inventory, manager_now(m), status);
 
     char *text = json_dumps(status, JSON_COMPACT);
@@ -116,10 +118,16 @@ static void on_status(struct caller *c, const struct msg *request)
     free(text);
 }
 
+static void on_config(struct caller *c, const struct msg *request)
+{
+    keeper_serve(container_of(c->server, struct manager, server)->keeper, c, request);
+}
+
 static const struct server_route routes[] = {
     [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, on_status},
     [MSG_BOOK] = {FROM_ANY, on_book},
     [MSG_FIND] = {FROM_ANY, on_find},
+    [MSG_CONFIG] = {FROM_MANAGER, on_config},
 };
 
 int manager_listen(struct manager *m, const char *address)

@@ -12,6 +12,7 @@
 #include "base/uring/clock.h"
 #include "manager/manager.h"
 #include "manager/schedule/time_of_day.h"
+#include "manager/config/copy_file.h"
 #include "manager/http/page.h"
 #include "manager/http/server.h"
 #include "manager/jobs/process.h"
@@ -21,6 +22,7 @@ struct daemon {
     struct reactor *reactor;
     struct daemon_node node;
     struct process_launcher launcher;
+    struct copy_file copy_file;
     struct manager *manager;
     struct pki_authority authority;
     struct http_options http;
@@ -164,6 +166,7 @@ static int start(struct daemon *d, struct why *why)
     snprintf(host_dir, sizeof host_dir, "%.*s/../..", PATH_MAX, d->common.state);
     process_launcher_init(&d->launcher, host_dir);
     load_authority(d);
+    copy_file_open(&d->copy_file, d->reactor, d->common.state);
 
     struct manager_options mo = {.book = n->book,
                                  .authority = d->authority,
@@ -171,6 +174,7 @@ static int start(struct daemon *d, struct why *why)
                                  .self = n->config.node,
                                  .listen = n->listen,
                                  .launcher = &d->launcher.launcher,
+                                 .copy_store = &d->copy_file.store,
                                  .in_pod = node_runs_in_pod(),
                                  .loopback_page =
                                      d->node.config.loopback_page ? d->loopback_page : NULL};
@@ -203,6 +207,7 @@ static int run(struct daemon *d)
         http_server_free(d->servers[i]);
     manager_free(d->manager);
     uring_reactor_free(d->reactor);
+    copy_file_close(&d->copy_file);
     pki_authority_free(&d->authority);
     daemon_node_close(&d->node);
 

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
+#include "manager/config/keeper.h"
 #include "manager/jobs/rollback.h"
 #include "manager/listener.h"
 #include "manager/routes/routes.h"
@@ -36,6 +37,7 @@ static void on_tick(struct manager *m)
 {
     outage_watch_tick(m->outages);
     target_tests_tick(m->target_tests);
+    keeper_tick(m->keeper);
     if (!manager_leads(m))
         return;
 
@@ -104,6 +106,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->mirrors = mirrors_new(m, o->launcher);
     m->outages = outage_watch_new(m);
     m->logins = logins_new();
+    m->keeper = keeper_new(m, o->copy_store);
     m->client_changes = json_object();
 
     leader_start(m);
@@ -160,6 +163,7 @@ void manager_free(struct manager *m)
     outage_watch_free(m->outages);
     target_tests_free(m->target_tests);
     logins_free(m->logins);
+    keeper_free(m->keeper);
     inventory_free(m->inventory);
     free(m);
 }

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The manager creates, moves and deletes volumes (docs/internals/cluster.md).
  *
- * The manager that holds the catalog leads. The others only watch the disks. A manager keeps
- * nothing on its own host, and all its work runs on one reactor over base/io/io.h. */
+ * The manager that holds the catalog leads. The others only watch the disks. On its own host,
+ * a manager keeps only a copy of the configuration. All its work runs on one reactor over
+ * base/io/io.h. */
 #ifndef QBD_MANAGER_MANAGER_H
 #define QBD_MANAGER_MANAGER_H
 
@@ -12,6 +13,7 @@
 #include "manager/control/leader.h"
 #include "manager/plan/plan.h"
 
+struct copy_store;
 struct launcher;
 
 struct manager_options {
@@ -26,6 +28,7 @@ struct manager_options {
     struct span_bounds span_bounds; /* All zeroes select SPAN_BOUNDS_DEFAULT. */
     /* It runs backups, and must outlive the manager. If it is NULL, all backup jobs fail. */
     struct launcher *launcher;
+    struct copy_store *copy_store; /* It must outlive the manager (manager/config/copy_store.h). */
     /* The URL of the web page if it is on a loopback port, or NULL. It is not copied. */
     const char *loopback_page;
     bool in_pod; /* It selects the advice for a cluster that the Helm chart runs. */

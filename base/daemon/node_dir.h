@@ -4,6 +4,7 @@
  *   node.json   who the daemon is; the qbd command writes it
  *   book.json   the address book; the qbd command writes the first, and the daemon updates it
  *   names.json  the last addresses of the host names that the daemon has looked up, if any
+ *   config.json a manager's copy of the configuration (manager/config/copy_file.h)
  *
  * These functions block. They return 0, or -errno with a sentence in `why`. */
 #ifndef QBD_BASE_DAEMON_NODE_DIR_H

@@ -584,6 +584,13 @@ struct wire_scrub {
 };
 static_assert(sizeof(struct wire_scrub) == 8, "wire_scrub has no padding");
 
+/* A manager asks another one for a piece of its copy of the configuration
+ * (manager/config/keeper.h). The reply is empty if that copy has another digest. */
+struct wire_config {
+    uint64_t digest, offset;
+};
+static_assert(sizeof(struct wire_config) == 16, "wire_config has no padding");
+
 struct wire_recover {
     /* The new count, which must be above that of every known member of the group. */
     uint32_t recoveries;

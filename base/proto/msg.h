@@ -96,6 +96,7 @@ enum msg_type {
     MSG_MEMBER_COMMAND, /* the reply is DONE */
     MSG_VERIFY,
     MSG_VERIFY_REPLY,
+    MSG_CONFIG, /* the body of the STATUS_REPLY that answers it is only a piece of a JSON text */
 };
 
 /* Front ends and replicas record the timing of each write whose slot is a multiple of this number,
@@ -332,6 +333,7 @@ struct msg {
         struct wire_created created;
         struct wire_done done;
         struct wire_scrub scrub;
+        struct wire_config config;
         struct {
             const char *json; /* not NUL-terminated */
             uint32_t len;

@@ -146,6 +146,7 @@ static const struct codec codecs[] = {
     [MSG_VERIFY] = {"VERIFY", POINTER(verify_request), .decode = wire_decode_verify_request},
     [MSG_VERIFY_REPLY] = {"VERIFY_REPLY", POINTER(verify_reply),
                           .decode = wire_decode_verify_reply},
+    [MSG_CONFIG] = {"CONFIG", FIXED(wire_config)},
 };
 
 static bool body_len_is_valid(const struct codec *c, size_t len, bool is_packed)

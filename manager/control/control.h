@@ -288,6 +288,7 @@ struct manager {
     struct cluster_observer *observer; /* NULL unless term.leading is true. */
     struct outage_watch *outages;
     struct logins *logins;
+    struct keeper *keeper;
     const char *loopback_page;
     bool in_pod;
     struct list operations, list_jobs;
@@ -361,6 +362,8 @@ MUST_USE int settings_check_clients(json_t *clients, bool require_tls,
 json_t *settings_describe(const struct manager *m);
 /* Checks an operator's changes. Returns 0, or -EINVAL with a sentence in `why`. */
 MUST_USE int settings_check(const struct manager *m, json_t *changes, struct why *why);
+/* Returns true if the address book has this setting, and has it with another value. */
+bool settings_contradict_book(const struct manager *m, const char *name, const char *text);
 /* These functions store checked changes, and the format level. They fail like catalog_update(). */
 MUST_USE int settings_update(struct manager *m, json_t *changes);
 MUST_USE int settings_set_level(struct manager *m, unsigned level);

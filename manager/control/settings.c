@@ -252,6 +252,18 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
     return -EINVAL;
 }
 
+bool settings_contradict_book(const struct manager *m, const char *name, const char *text)
+{
+    static const enum setting_id shared[] = {SETTING_FLOOR, SETTING_CEILING, SETTING_REQUIRE_TLS,
+                                             SETTING_ENCRYPT_DATA, SETTING_LEASE};
+    for (size_t i = 0; i < ARRAY_LEN(shared); i++) {
+        uint64_t value;
+        if (strcmp(settings[shared[i]].name, name) == 0)
+            return !parse(&settings[shared[i]], text, &value) || value != value_of(m, shared[i]);
+    }
+    return false;
+}
+
 static int save(struct manager *m, struct settings_record *record)
 {
     record->version = max_u64(book_settings(m->book).version, record->version) + 1;

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 
 #include "base/rpc/book_json.h"
+#include "manager/config/keeper.h"
 #include "manager/routes/routes.h"
 #include "manager/inventory/reach.h"
 #include "manager/schedule/default_schedule.h"
@@ -41,7 +42,12 @@ struct founding {
 static void await_leader(struct operation *op)
 {
     const struct founding *f = container_of(op, struct founding, op);
-    if (op->manager->term.generation >= f->generation && leader_name(op->manager))
+    const struct manager *m = op->manager;
+
+    /* The caller's next request should find the configuration, which the new leader loads. */
+    bool awaits_load = keeper_has_older_copy(m->keeper, f->generation) &&
+                       manager_now(m) - op->started_ns < m->timing.request_ns / 2;
+    if (m->term.generation >= f->generation && leader_name(m) && !awaits_load)
         api_reply(op->rq, 201, json_pack("{sI}", "generation", (json_int_t)f->generation));
     else
         operation_retry(op, await_leader, "no manager has opened the new catalog");
@@ -120,7 +126,7 @@ static void check_and_found(struct operation *op)
     if (!expect_verify(op->rq, json_pack("{sI}", "generation", (json_int_t)highest)))
         return;
 
-    /* A new catalog loses the settings, so it must be asked for, and the old one must be unusable.
+    /* A new catalog loses many records, so it must be asked for, and the old one must be unusable.
      */
     if (!f->rebuild && highest)
         operation_fail(op, 409, "catalog_exists", "the cluster already has one");
@@ -130,7 +136,7 @@ static void check_and_found(struct operation *op)
         operation_fail(
             op, 409, "catalog_exists",
             "the present catalog still has a replica; start its other disks, " DO_RECOVER_CATALOG
-            " to keep the settings, or " DO_FORCE);
+            " to keep its records, or " DO_FORCE);
     else if (!disk)
         operation_retry(op, poll_before_founding, "no disk answers");
     else

@@ -487,9 +487,17 @@ static int open_service(struct frontend *f)
     return err;
 }
 
+static void put_copy(struct copy_store *store, const char *text)
+{
+    free((char *)store->found);
+    store->found = strdup(text);
+}
+
 static int open_manager(struct frontend *f)
 {
+    f->copy_store.put = put_copy;
     struct manager_options o = {.book = f->book,
+                                .copy_store = &f->copy_store,
                                 .self = *f->manager_node,
                                 .launcher = f->cluster->launcher,
                                 .timing = {.command_ns = 3 * NS_PER_S,
@@ -784,6 +792,8 @@ void cluster_free(struct cluster *c)
     c->on_frontend_stopped = NULL;
     for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         cluster_crash_frontend(&c->frontend[i], SIM_KILL);
+    for (size_t i = 0; i < ARRAY_LEN(c->frontend); i++)
+        free((char *)c->frontend[i].copy_store.found);
     book_free(c->book);
     free(c);
 }

@@ -9,6 +9,7 @@
 #define QBD_TESTS_SIM_CLUSTER_H
 
 #include "base/rpc/book.h"
+#include "manager/config/copy_store.h"
 #include "nbdserver/service/threads.h"
 #include "tests/sim/daemon.h"
 
@@ -128,6 +129,7 @@ struct frontend {
     struct book *book;
     const struct node *manager_node; /* NULL for a front end. */
     struct manager *manager;
+    struct copy_store copy_store; /* Of a manager. Its text outlasts a restart. */
     char nbd_address[32], local_address[32], status_address[32];
     char guests_address[32];           /* The unix socket for local guests. */
     struct sim_reactor *reactor;       /* NULL: down */

@@ -9,6 +9,7 @@ import contextlib
 import glob
 import json
 import os
+import pathlib
 import signal
 import subprocess
 import time
@@ -90,8 +91,11 @@ def scenario(t):
     leader = next(m for m in MANAGERS if "this manager leads" in c.log(m))
     c.kill(leader)
     c.set("heal-after", "1h")
+    survivor = next(m for m in MANAGERS if m != leader)
+    copy = pathlib.Path(c.state_dir(survivor), "config.json")
+    wait_until("the copy is saved", lambda: copy.exists() and '"1h"' in copy.read_text())
     require(volumes(c) == before, "the new leader has other volumes")
-    c.kill(next(m for m in MANAGERS if m != leader))
+    c.kill(survivor)
     work_without_managers(t, c)
 
     say("the catalog is destroyed on all disks, and one volume on two of them")
@@ -103,7 +107,7 @@ def scenario(t):
     for name in MANAGERS:
         c.restart(name)
     c.tool("cluster", "rebuild-catalog", "--yes")
-    require("15m" in c.tool("cluster", "get", "heal-after").stdout, "the old catalog is in use")
+    wait_until("the copy is loaded", lambda: c.json("cluster", "get")["heal-after"] == "1h")
     require(volumes(c) == before, f"found {volumes(c)} instead of {before}")
     taken = c.tool("volume", "create", "renamed", "1M", check=False)
     require(taken.returncode == 1 and "exists" in taken.stderr, taken.stderr)

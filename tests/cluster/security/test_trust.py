@@ -103,6 +103,7 @@ MESSAGES = [
     ("disk1", "tool", "RECOVER RECOVER_PAIR TRUST"),
     ("disk1", "manager tool", "CREATE SCRUB INVENTORY"),
     ("frontend", "manager", "COMMAND"),
+    ("manager", "manager", "CONFIG"),
     ("disk1 manager", ANY, "FIND"),
     ("disk1 frontend manager", "manager tool", "STATUS"),
     ("disk1 frontend manager", ANY, "BOOK"),

@@ -687,6 +687,7 @@ static void make_proof_samples(void)
     sample(MSG_PROOF_REPLY)->u.proof_reply =
         (struct wire_proof_reply){{1, 2, 3}, {.slot = 5}, {.slot = 4}, 1};
     sample(MSG_TRUST);
+    sample(MSG_CONFIG)->u.config = (struct wire_config){1, 2};
 }
 
 static void make_chain_samples(void)

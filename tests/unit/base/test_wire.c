@@ -194,7 +194,7 @@ TEST(every_type_has_a_sample)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 71);
+    assert_int_equal(types, 72);
 }
 
 TEST(every_message_survives_a_round_trip)

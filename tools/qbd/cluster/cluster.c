@@ -146,15 +146,18 @@ static int rebuild_catalog(struct invocation *in)
     if (force && !in->option[VERB_YES] && !(old = verb_call(in, "GET", NULL, "/v1/catalog")))
         return -1;
     struct basis basis = verb_basis(in, old, old ? "generation" : "", "/v1/catalog");
-    if (force && verb_confirm(in, "discards the settings, the schedules, the tokens and the "
-                                  "unfinished deletions of the old catalog") < 0)
+    if (force &&
+        verb_confirm(in, "discards the passwords, the tokens, the mirrors, the racks and the "
+                         "unfinished deletions of the old catalog") < 0)
         return -1;
 
     json_t *body = json_pack("{s:b, s:b}", "rebuild", true, "force", force);
-    return output_result(in, verb_call_if(in, basis, "POST", body, "/v1/catalog"),
-                         "created a new catalog, which adopts the volumes that the disks report; "
-                         "set the schedules again, and check the settings with qbd cluster get%s",
-                         in->cluster.option);
+    return output_result(
+        in, verb_call_if(in, basis, "POST", body, "/v1/catalog"),
+        "created a new catalog, which adopts the volumes that the disks report, and "
+        "loads the managers' copy of the configuration; check that with qbd "
+        "events%s, and set the passwords again",
+        in->cluster.option);
 }
 
 int command_cluster(int argc, char **argv)
