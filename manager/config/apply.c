@@ -15,8 +15,10 @@
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "base/util/must.h"
+#include "base/util/units.h"
 #include "manager/config/plan.h"
 #include "manager/jobs/calls.h"
+#include "manager/watch/coverage.h"
 
 #include <route_handlers.h>
 
@@ -58,11 +60,23 @@ static bool is_creation(const json_t *change, const char *kind)
     return json_text_is(change, "kind", kind) && json_text_is(change, "action", "create");
 }
 
+static void warn_of_first_backups(struct application *a)
+{
+    json_auto_t *first = coverage_describe_first_backups(a->op.manager);
+    if (json_count(first, "data_bytes") > 0)
+        json_array_append_new(a->warnings,
+                              json_sprintf("the first backups of the default schedule will copy "
+                                           "about %s",
+                                           units_size(json_count(first, "data_bytes")).s));
+}
+
 static void succeed(struct application *a, unsigned i)
 {
     a->is_open[i] = false;
     a->has_changed = true;
     json_array_append(a->done, change_at(a, i));
+    if (json_object_get(json_object_get(change_at(a, i), "after"), DEFAULT_SCHEDULE))
+        warn_of_first_backups(a);
     if (is_creation(change_at(a, i), "user"))
         json_array_append_new(a->warnings,
                               json_sprintf("the user %s cannot log in until you set a password",
@@ -184,10 +198,9 @@ static void set_schedule(struct application *a, unsigned i, json_t *body)
     }
 
     bool follows_template = json_flag(body, "template");
+    json_object_del(body, "template");
     json_object_del(body, "volumes");
     json_object_set_new(body, "volume_ids", ids);
-    if (follows_template)
-        json_object_clear(body);
 
     struct api_request *rq = new_request(a, i, "PUT", body);
     rq->query =

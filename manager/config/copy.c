@@ -7,6 +7,7 @@
 #include "manager/catalog/user_record.h"
 #include "manager/config/document.h"
 #include "manager/control/rules.h"
+#include "manager/schedule/expiry.h"
 #include "manager/schedule/template.h"
 
 /* The disks of a volume may be away during a rebuild. Records of these kinds keep its part of the
@@ -35,6 +36,11 @@ static json_t *select_settings(json_t *record)
     return select_members(record, (const char *const[]){"version", "level", NULL}, false);
 }
 
+static json_t *select_expiry(json_t *record)
+{
+    return select_members(record, (const char *const[]){"retry_s", "error", NULL}, false);
+}
+
 static json_t *select_template(json_t *record)
 {
     return select_members(record, (const char *const[]){NULL}, false);
@@ -61,7 +67,10 @@ static json_t *select_schedule(json_t *record)
         "every_s",          "at",   "keep", "keep_backups", "rate_bytes", "target",
         "key_file",         "list", "tag",  "left_backups", "by_default", "template_tag",
         "template_version", NULL};
-    return select_members(record, choices, true);
+
+    /* The leader derives such a schedule again, and no snapshot has its tag yet. */
+    struct schedule s = schedule_decode(record);
+    return schedule_awaits_first_run(&s) ? json_object() : select_members(record, choices, true);
 }
 
 /* ---- making a copy ---- */
@@ -81,20 +90,22 @@ static void collect(const struct catalog *c, const char *kind, json_t *(*select)
 json_t *copy_collect(const struct manager *m)
 {
     const struct catalog *c = m->term.catalog;
-    json_t *templates = json_object(), *users = json_object();
+    json_t *templates = json_object(), *users = json_object(), *expiries = json_object();
     json_t *volumes = json_object(), *schedules = json_object();
     collect(c, TEMPLATE_KIND, select_template, templates);
     collect(c, USER_KIND, select_user, users);
+    collect(c, EXPIRY_KIND, select_expiry, expiries);
     collect(c, AWAITED_VOLUME_KIND, select_volume, volumes);
     collect(c, VOLUME_KIND, select_volume, volumes);
     collect(c, AWAITED_SCHEDULE_KIND, select_schedule, schedules);
     collect(c, SCHEDULE_KIND, select_schedule, schedules);
 
     struct cluster_settings shared = book_settings(m->book);
-    return json_pack("{sI sI so so so so so}", "book_generation", (json_int_t)shared.generation,
+    return json_pack("{sI sI so so so so so so}", "book_generation", (json_int_t)shared.generation,
                      "book_version", (json_int_t)shared.version, SETTINGS_KIND,
                      select_settings(catalog_get(c, SETTINGS_KIND, "cluster")), TEMPLATE_KIND,
-                     templates, USER_KIND, users, VOLUME_KIND, volumes, SCHEDULE_KIND, schedules);
+                     templates, USER_KIND, users, VOLUME_KIND, volumes, SCHEDULE_KIND, schedules,
+                     EXPIRY_KIND, expiries);
 }
 
 /* ---- the records that need a volume ---- */
@@ -103,8 +114,7 @@ json_t *copy_collect(const struct manager *m)
 static bool is_awaited(struct manager *m, const char *id)
 {
     const struct managed_volume *v = managed_peek(m, group_key_parse(id));
-    return v ? !v->record.exists
-             : !rule_all_disks_reported(&managed_get(m, m->term.group)->first);
+    return v ? !v->record.exists : !rule_all_disks_reported(&managed_get(m, m->term.group)->first);
 }
 
 /* These two functions return 0 if the members are loaded or needless, -EAGAIN while a volume is
@@ -137,7 +147,13 @@ static int load_schedule(struct manager *m, const char *key, json_t *members)
         struct group_key id = schedule_volume(&s, i);
         if (is_awaited(m, id.text))
             return -EAGAIN;
-        if (catalog_get(c, SCHEDULE_KIND, schedule_find_key(c, id.text, s.name).text))
+
+        /* A volume may have got the default schedule while the rest of its list was awaited. */
+        struct schedule_key present = schedule_find_key(c, id.text, s.name);
+        struct schedule namesake = schedule_get(c, present.text);
+        if (schedule_is_default(&namesake) && !schedule_is_default(&s))
+            catalog_delete(c, SCHEDULE_KIND, present.text);
+        else if (catalog_get(c, SCHEDULE_KIND, present.text))
             return 0;
     }
 
@@ -242,12 +258,13 @@ struct copy_outcome copy_load(struct manager *m, json_t *contents)
     /* A crash keeps the first changes. A pause of the backups must therefore come before the
      * schedules, and the default schedule after them, or it would give them new tags. */
     json_t *first = json_copy(settings);
-    json_object_del(first, "default-schedule");
+    json_object_del(first, DEFAULT_SCHEDULE);
     o.n_lost += load_settings(m, first) < 0;
 
     o.n_templates = load_records(m->term.catalog, contents, TEMPLATE_KIND, select_template, &o);
     o.n_users = load_records(m->term.catalog, contents, USER_KIND, select_user, &o);
     load_dependents(m, contents, &o);
     o.n_lost += load_settings(m, settings) < 0;
+    load_records(m->term.catalog, contents, EXPIRY_KIND, select_expiry, &o);
     return o;
 }

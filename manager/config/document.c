@@ -188,10 +188,8 @@ static json_t *describe_schedule(const struct catalog *c, const struct schedule 
 {
     bool follows_template =
         *s->template_tag && strcmp(template_record_get(c, s->name).tag, s->template_tag) == 0;
-    if (follows_template)
-        return json_pack("{sb}", "template", true);
-
-    json_t *entry = config_schedule_request(s);
+    json_t *entry =
+        follows_template ? json_pack("{sb}", "template", true) : config_schedule_request(s);
     if (json_array_size(volumes) > 1)
         json_object_set(entry, "volumes", volumes);
     return entry;
@@ -201,7 +199,8 @@ json_t *config_describe_schedule(const struct managed_volume *v, const char *nam
 {
     const struct catalog *c = v->manager->term.catalog;
     struct schedule s;
-    if (!schedule_find(c, schedule_find_key(c, group_key(v->id).text, name).text, &s))
+    if (!schedule_find(c, schedule_find_key(c, group_key(v->id).text, name).text, &s) ||
+        schedule_is_default(&s))
         return NULL;
 
     json_auto_t *volumes = name_volumes(v->manager, &s);
@@ -215,7 +214,8 @@ static void add_schedules(const struct manager *m, json_t *volumes, bool only_to
     struct schedule s;
 
     for (struct catalog_cursor at = {0}; (record = catalog_next(c, SCHEDULE_KIND, &at));) {
-        if (!schedule_read(record, &s))
+        /* The setting default-schedule stands for the schedules that it has made. */
+        if (!schedule_read(record, &s) || schedule_is_default(&s))
             continue;
 
         json_auto_t *names = name_volumes(m, &s), *entry = describe_schedule(c, &s, names);

@@ -18,7 +18,6 @@ struct setting_changes {
     json_t *last;  /* It would refuse other changes, or act on volumes that are not yet complete. */
 };
 
-/* Also replaces the value with its stored form. */
 static int check_default_clients(struct planning *p, const struct place *at, json_t *settings)
 {
     char list[LABEL_CLIENTS_BYTES] = "";
@@ -31,6 +30,7 @@ static int check_default_clients(struct planning *p, const struct place *at, jso
     return 0;
 }
 
+/* Also replaces the value with its stored form. */
 static int check_setting(struct planning *p, const struct place *at, json_t *changed)
 {
     if (strcmp(at->key, "default-clients") == 0)
@@ -38,12 +38,12 @@ static int check_setting(struct planning *p, const struct place *at, json_t *cha
 
     /* The document may create the template. */
     json_t *value = json_object_get(changed, at->key);
-    if (strcmp(at->key, "default-schedule") == 0 &&
+    if (strcmp(at->key, DEFAULT_SCHEDULE) == 0 &&
         json_object_get(json_object_get(p->state, "templates"), json_string_value(value)))
         return 0;
 
     /* The two rates are checked against each other, once the second one is known to be valid. */
-    json_auto_t *request = json_pack("{sO}", at->key, value);
+    json_auto_t *request = json_pack("{so}", at->key, json_copy(value));
     bool is_floor = strcmp(at->key, "resync-floor") == 0;
     if (is_floor && json_object_get(changed, "resync-ceiling"))
         json_object_set(request, "resync-ceiling", json_object_get(changed, "resync-ceiling"));
@@ -53,6 +53,7 @@ static int check_setting(struct planning *p, const struct place *at, json_t *cha
     struct why why;
     if (settings_check(p->manager, request, &why) < 0)
         return planning_refuse(p, at, "%s", why.text);
+    json_object_set(changed, at->key, json_object_get(request, at->key));
     return 0;
 }
 
@@ -60,7 +61,7 @@ static json_t *choose_time(const struct setting_changes *c, const char *key, con
 {
     if (strcmp(key, "require-tls") == 0)
         return strcmp(value, "off") == 0 ? c->first : c->last;
-    return strcmp(key, "default-schedule") == 0 ? c->last : c->early;
+    return strcmp(key, DEFAULT_SCHEDULE) == 0 ? c->last : c->early;
 }
 
 static int compare_settings(struct planning *p, json_t *wanted, const struct setting_changes *c)

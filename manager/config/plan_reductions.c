@@ -2,39 +2,83 @@
 /* Describes the protections of two documents for base/api/protection.c, which compares them.
  *
  * The routes would judge each change alone. But the operator must see all reductions before the
- * first change, and only those that remain after the last one. */
+ * first change, and not those that a later change undoes without a loss. */
 #include "base/api/protection.h"
 #include "manager/config/plan_internal.h"
+#include "manager/schedule/default_schedule.h"
 #include "manager/watch/proposal.h"
 
-/* `followed` gets the names of the templates that the volume follows. */
-static json_t *describe_volume(const json_t *document, const char *name, const json_t *entry,
-                               json_t *followed)
+/* One state of the configuration. */
+struct outlook {
+    struct manager *manager;
+    const json_t *document;
+    const json_t *templates; /* They stand for those of the document. */
+    json_t *followed;        /* It gets the names of the templates that are in use, or is NULL. */
+};
+
+static void add_template(const struct outlook *o, json_t *schedules, const char *name)
 {
-    const json_t *templates = json_object_get(document, "templates");
-    json_t *schedules = json_object(), *schedule;
-    const char *key;
-    json_object_foreach(json_object_get(entry, "schedules"), key, schedule) {
-        if (json_flag(schedule, "template")) {
-            json_put_flag(followed, key, true);
-            schedule = json_object_get(templates, key);
-        }
-        json_object_set_new(schedules, key, json_copy(schedule));
+    json_put_flag(o->followed, name, true);
+    json_object_set_new(schedules, name, json_copy(json_object_get(o->templates, name)));
+}
+
+static void add_default(const struct outlook *o, json_t *schedules)
+{
+    const char *name = json_text(json_object_get(o->document, "settings"), DEFAULT_SCHEDULE);
+    if (!*name)
+        return;
+    add_template(o, schedules, name);
+    json_put_flag(json_object_get(schedules, name), "by_default", true);
+}
+
+static bool gets_default(const struct outlook *o, const char *volume, const json_t *entry,
+                         json_t *schedules)
+{
+    const char *name;
+    json_t *settings;
+    json_object_foreach(schedules, name, settings) {
+        struct schedule s = schedule_decode(NULL);
+        s.name = name;
+        s.target = json_text(settings, "target");
+        if (default_schedule_yields_to(&s))
+            return false;
     }
 
-    return json_pack("{ss sO* so}", "volume", name, "replicas", json_object_get(entry, "replicas"),
-                     "schedules", schedules);
+    const struct managed_volume *v = config_find_volume(o->manager, volume);
+    return v && default_schedule_concerns(v) &&
+           !json_is_false(json_object_get(entry, "default_schedule"));
+}
+
+static json_t *describe_volume(const struct outlook *o, const char *volume, const json_t *entry)
+{
+    json_t *schedules = json_object(), *schedule;
+    const char *name;
+    json_object_foreach(json_object_get(entry, "schedules"), name, schedule) {
+        if (json_flag(schedule, "template"))
+            add_template(o, schedules, name);
+        else
+            json_object_set_new(schedules, name, json_copy(schedule));
+    }
+
+    if (gets_default(o, volume, entry, schedules))
+        add_default(o, schedules);
+    return json_pack("{ss sO* so}", "volume", volume, "replicas",
+                     json_object_get(entry, "replicas"), "schedules", schedules);
 }
 
 /* The keys of the other subjects have a space, which the name of a volume cannot have. */
-static json_t *describe(const json_t *document, json_t *followed)
+static json_t *describe(const struct outlook *o)
 {
-    json_t *state = json_object(), *entry;
+    json_t *state = json_object(), *defaults = json_object(), *entry;
     const char *name;
     json_object_set_new(state, "the cluster",
-                        proposal_describe_settings(json_object_get(document, "settings")));
-    json_object_foreach(json_object_get(document, "volumes"), name, entry)
-        json_object_set_new(state, name, describe_volume(document, name, entry, followed));
+                        proposal_describe_settings(json_object_get(o->document, "settings")));
+    json_object_foreach(json_object_get(o->document, "volumes"), name, entry)
+        json_object_set_new(state, name, describe_volume(o, name, entry));
+
+    add_default(o, defaults);
+    json_object_set_new(state, "new volumes",
+                        json_pack("{ss so}", "title", "new volumes", "schedules", defaults));
     return state;
 }
 
@@ -69,14 +113,51 @@ static void add_left_backups(json_t *state, const struct manager *m)
     }
 }
 
+static json_t *schedule_of(const json_t *state, const char *volume, const char *name)
+{
+    return json_object_get(json_object_get(json_object_get(state, volume), "schedules"), name);
+}
+
+static void add_interim_subject(json_t *state, const char *volume, const char *name,
+                                json_t *settings)
+{
+    struct why key;
+    why_set(&key, "interim %s %s", volume, name);
+    json_object_set_new(state, key.text,
+                        json_pack("{ss s{sO}}", "volume", volume, "schedules", name, settings));
+}
+
+/* The templates change first. A schedule that is to leave its template may run before it does so,
+ * and then deletes what the changed template does not keep. */
+static void add_interim_schedules(json_t *before, json_t *interim, json_t *after)
+{
+    const char *volume, *name;
+    json_t *subject, *settings;
+    json_object_foreach(interim, volume, subject) {
+        json_object_foreach(json_object_get(subject, "schedules"), name, settings) {
+            json_t *first = schedule_of(before, volume, name);
+            bool passes = first && !json_equal(settings, first) &&
+                          !json_equal(settings, schedule_of(after, volume, name));
+            if (!passes || !json_object_get(subject, "volume"))
+                continue;
+            add_interim_subject(before, volume, name, first);
+            add_interim_subject(after, volume, name, settings);
+        }
+    }
+}
+
 void plan_reductions(struct planning *p)
 {
-    json_auto_t *present = config_describe(p->manager);
-    json_auto_t *followed = json_object(), *followed_later = json_object();
-    json_auto_t *before = describe(present, followed);
-    json_auto_t *after = describe(p->state, followed_later);
+    struct manager *m = p->manager;
+    json_auto_t *present = config_describe(m), *followed = json_object();
+    const json_t *old_templates = json_object_get(present, "templates");
+    const json_t *new_templates = json_object_get(p->state, "templates");
+    json_auto_t *before = describe(&(struct outlook){m, present, old_templates, followed});
+    json_auto_t *interim = describe(&(struct outlook){m, present, new_templates, NULL});
+    json_auto_t *after = describe(&(struct outlook){m, p->state, new_templates, NULL});
 
-    add_left_backups(before, p->manager);
+    add_interim_schedules(before, interim, after);
+    add_left_backups(before, m);
     add_unused_templates(before, present, followed);
     add_unused_templates(after, p->state, followed);
     p->plan->reductions = protection_compare(before, after, &p->plan->accept);

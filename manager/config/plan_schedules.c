@@ -3,6 +3,7 @@
  */
 #include "manager/config/plan_internal.h"
 #include "manager/schedule/encryption.h"
+#include "manager/schedule/time_of_day.h"
 
 /* ---- the settings of both ---- */
 
@@ -51,6 +52,25 @@ static json_t *read_settings(struct planning *p, const struct place *at, json_t 
     return settings;
 }
 
+/* Checks what a valid entry needs of the cluster. */
+static int check_needs(struct planning *p, const struct place *at, const json_t *wanted)
+{
+    const char *zone = time_of_day_zone(json_text(wanted, "at"));
+    if (*zone && !time_of_day_knows_zone(zone))
+        return planning_refuse(p, PLACE(at, "at"),
+                               "the host %s knows no time zone %s; use a name such as "
+                               "Europe/Berlin, and install the package tzdata",
+                               p->manager->self.host, zone);
+
+    bool is_shared_template = json_flag(wanted, "template") && json_object_get(wanted, "volumes");
+    if ((*zone || is_shared_template) &&
+        book_settings(p->manager->book).level < ZONES_AND_LISTS_LEVEL)
+        return planning_refuse(p, at, "%s needs format level %u; " DO_UPGRADE " first",
+                               *zone ? "a time zone" : "a template for several volumes",
+                               ZONES_AND_LISTS_LEVEL);
+    return 0;
+}
+
 int plan_templates(struct planning *p, json_t *templates)
 {
     json_t *all = json_object_get(p->state, "templates"), *entry;
@@ -66,8 +86,12 @@ int plan_templates(struct planning *p, json_t *templates)
         json_auto_t *wanted = read_settings(p, at, entry, true);
         if (!wanted)
             return -1;
-        if (!json_equal(present, wanted))
-            planning_add_change(p, "template", name, NULL, present, wanted);
+        if (json_equal(present, wanted))
+            continue;
+        if (check_needs(p, at, wanted) < 0)
+            return -1;
+
+        planning_add_change(p, "template", name, NULL, present, wanted);
         json_object_set(all, name, wanted);
     }
     return 0;
@@ -126,14 +150,15 @@ static json_t *read_volumes(struct planning *p, const struct place *schedule, co
 
 static json_t *read_follower(struct planning *p, const struct place *at, json_t *entry)
 {
-    if (!json_flag(entry, "template") || json_object_size(entry) > 1)
+    if (!json_flag(entry, "template") ||
+        json_object_size(entry) > (json_object_get(entry, "volumes") ? 2u : 1u))
         planning_refuse(p, at,
-                        "a schedule that follows the template with its name is {\"template\": "
-                        "true}, and has no other member");
+                        "a schedule that follows the template with its name has \"template\": "
+                        "true, and no settings");
     else if (!json_object_get(json_object_get(p->state, "templates"), at->key))
         planning_refuse(p, at, "neither the file nor the cluster has a template with this name");
     else
-        return json_copy(entry);
+        return json_pack("{sb}", "template", true);
     return NULL;
 }
 
@@ -172,10 +197,6 @@ static int find_replaced(struct planning *p, const struct wish *w, const char **
         }
     }
 
-    if (json_object_get(replaced, "volumes") && json_flag(w->wanted, "template"))
-        return planning_refuse(p, w->at,
-                               "the volume shares this schedule with others; first take it out of "
-                               "their list");
     *ret_volume = volume;
     return 0;
 }
@@ -202,7 +223,7 @@ static int plan_wish(struct planning *p, const struct wish *w)
     json_auto_t *present = json_incref(json_object_get(planned_schedules(p, volume), w->name));
     if (json_equal(present, w->wanted))
         return 0;
-    if (check_permission(p, w) < 0)
+    if (check_needs(p, w->at, w->wanted) < 0 || check_permission(p, w) < 0)
         return -1;
     planning_add_change(p, "schedule", w->name, volume, present, w->wanted);
 

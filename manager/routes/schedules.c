@@ -14,9 +14,6 @@
 #include "manager/schedule/time_of_day.h"
 #include "manager/watch/coverage.h"
 
-/* A leader of version 0.4 ignores a time zone, and takes the list out of a template's schedule. */
-#define ZONES_AND_LISTS_LEVEL 3u
-
 /* ---- the scheduler's host ---- */
 
 static struct catalog *host_catalog(void *user)

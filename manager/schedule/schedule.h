@@ -20,6 +20,8 @@
 #define SCHEDULES_PER_VOLUME_MAX 8u
 #define SCHEDULE_DEFAULT_NAME "default"
 #define SCHEDULE_TAG_DIGITS 6
+/* A leader of version 0.4 ignores a time zone, and takes the list out of a template's schedule. */
+#define ZONES_AND_LISTS_LEVEL 3u
 /* All data of the backups is read in this time. */
 #define SCHEDULE_VERIFY_S (30 * UINT64_C(86400))
 

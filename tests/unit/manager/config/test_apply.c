@@ -154,6 +154,9 @@ TEST(a_mistake_changes_nothing_and_its_place_is_named)
          "volumes.db.schedules.s.volumes: neither the file nor the cluster has the volume x"},
         {"'volumes':{'db':{'schedules':{'s':{'every':'1d','keep':247},'gold':{'template':true}}}}",
          "volumes.db.schedules: together they may keep"},
+        {"'volumes':{'db':{'schedules':{'s':{'every':'1d','keep':1,'at':'02:00 No/Where'}}}}",
+         "volumes.db.schedules.s.at: "},
+        {"'settings':{'default-schedule':'silver'}", "settings.default-schedule: "},
         {"'users':{'ann':{'role':'root'}}", "users.ann.role: the role must"},
         {"'users':{'ann':{'role':'csi','password':'x'}}", "users.ann.password: this member is"},
     };
@@ -206,6 +209,40 @@ TEST(the_plan_names_each_reduction_that_remains)
     assert_int_equal(count(post("?dry_run", file), "reductions"), 0);
     apply(file);
     assert_int_equal(json_array_size(ask("GET /v1/schedules")), 3);
+}
+
+TEST(a_volume_that_leaves_a_reduced_template_is_named)
+{
+    configure_everything();
+    json_t *file = document("'templates':{'gold':{'every':'1d','at':'02:00','keep':1}},"
+                            "'volumes':{'bulk':{'schedules':{'gold':{'every':'1d','keep':3}}}}");
+    expect_text(post("?dry_run", file), "1 instead of 3 snapshots of the schedule gold");
+}
+
+TEST(the_default_schedule_is_a_setting_and_a_protection)
+{
+    json_t *file = document(VALID ",'settings':{'default-schedule':'gold'},'volumes':{"
+                                  "'scratch':{'size_bytes':4096,'default_schedule':false}}");
+    apply(file);
+    pass_s(3);
+    assert_int_equal(json_array_size(ask("GET /v1/schedules")), 1);
+    expect_text(exported_volume("db"), "\"schedules\": {}");
+    assert_int_equal(apply(ask("GET /v1/config")), 0);
+
+    static const char *const reductions[][2] = {
+        {"'settings':{'default-schedule':'none'}", "no more snapshots (volume db)"},
+        {"'volumes':{'db':{'default_schedule':false}}", "no more snapshots (volume db)"},
+        {"'templates':{'gold':{'every':'1d','keep':1}}", "of the schedule gold (volume db)"},
+        {"'volumes':{'db':{'schedules':{'own':{'every':'1d','keep':1}}}}", "1 instead of 2"},
+    };
+    for (size_t i = 0; i < ARRAY_LEN(reductions); i++)
+        expect_text(json_object_get(post("?dry_run", document(reductions[i][0])), "reductions"),
+                    reductions[i][1]);
+
+    apply(document("'volumes':{'db':{'schedules':{'gold':{'template':true,"
+                   "'volumes':['scratch','db']}}}}"));
+    expect_text(exported_volume("db"), "\"template\": true, \"volumes\": [\"db\", \"scratch\"]");
+    apply(document("'settings':{'default-schedule':'none'}"));
 }
 
 TEST(only_the_confirmed_plan_is_applied)

@@ -85,6 +85,25 @@ TEST(the_configuration_and_the_retention_continue)
     expect_healthy();
 }
 
+TEST(the_default_schedule_keeps_its_tag_and_its_exceptions)
+{
+    uint64_t scratch = id_of(ask("POST /v1/volumes {'name':'scratch','size_bytes':4096}"));
+    ask("PATCH " VOLUME " {'default_schedule':false}", scratch);
+    ask("PUT /v1/schedule-templates/gold {'every':'10s','keep':2}");
+    ask("PATCH /v1/settings {'default-schedule':'gold'}");
+    pass_s(30);
+    const char *before = exported();
+    const char *first = json_text(ask("GET " VOLUME "/schedule?name=gold", db), "last_snapshot");
+
+    rebuild_catalog("m1");
+    pass_s(30);
+    json_t *all = ask("GET /v1/schedules"), *schedule = json_array_get(all, 0);
+    assert_int_equal(json_array_size(all), 1);
+    assert_true(json_flag(schedule, "by_default"));
+    assert_string_equal(strrchr(json_text(schedule, "last_snapshot"), '-'), strrchr(first, '-'));
+    assert_string_equal(exported(), before);
+}
+
 TEST(runs_of_schedules_make_no_new_copy)
 {
     configure();
