@@ -6,6 +6,7 @@
 
 #include "base/api/claim.h"
 #include "base/util/must.h"
+#include "manager/config/document.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/default_schedule.h"
 #include "manager/schedule/encryption.h"
@@ -391,6 +392,7 @@ void route_set_schedule(struct api_request *rq)
     if (!proposal_check(rq, proposal))
         return;
 
+    json_auto_t *before = config_describe_schedule(v, requested_name(rq));
     if (!exists) /* An unreadable record must not leave any of its members. */
         catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
     else if (strcmp(key.text, own.text) != 0 &&
@@ -403,6 +405,10 @@ void route_set_schedule(struct api_request *rq)
 
     for (unsigned i = 0; i < n; i++)
         default_schedule_update(all[i]);
+
+    /* Like any other property, a template that the volume already follows has no event. */
+    json_auto_t *after = config_describe_schedule(v, requested_name(rq));
+    rq->without_event |= has_template && json_equal(before, after);
     api_reply_when_durable(rq, 200, describe(rq, v, &own));
 }
 

@@ -387,13 +387,16 @@ TEST(a_repeated_change_has_no_event)
 {
     size_t n_volume = json_array_size(events("volume_changed"));
     size_t n_settings = json_array_size(events("settings_changed"));
+    ask("PUT /v1/schedule-templates/gold {'every':'1d','keep':1}");
     for (unsigned i = 0; i < 3; i++) {
+        ask("PUT " VOLUME "/schedule?template=gold", db);
         ask("PATCH " VOLUME " {'iops_limit':100}", db);
         ask("PATCH " VOLUME " {'locality':false}", db);
         ask("PATCH /v1/settings {'keep-trash':'2d'}");
     }
     assert_int_equal(json_array_size(events("volume_changed")), n_volume + 2);
     assert_int_equal(json_array_size(events("settings_changed")), n_settings + 1);
+    assert_int_equal(json_array_size(events("schedule_set")), 1);
 }
 
 EACH_TEST(WITH(rig_setup, rig_teardown));
