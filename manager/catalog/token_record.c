@@ -17,6 +17,7 @@ const struct field token_record_fields[] = {
     {FIELD("created_by", token_record, created_by.name)},
     {FIELD("created_by_key", token_record, created_by.key)},
     {FIELD("uses", token_record, n_uses)},
+    {FIELD("only_new", token_record, is_only_new)},
     {FIELD("n_keys", token_record, n_keys)},
     {FIELD_AS(FIELD_JSON_ARRAY, "manager_keys", token_record, manager_keys)},
     {FIELD("used_by", token_record, used_by), .optional = true},

@@ -32,6 +32,7 @@ struct token_record {
     /* For a token that admits hosts. */
     uint64_t n_uses;      /* The number of hosts that it admits. 0 stands for 1. */
     uint64_t n_keys;      /* How many keys the host `name` had had when the token was created. */
+    bool is_only_new;     /* Its name gives no right: it replaces no host, and takes no promise. */
     json_t *manager_keys; /* An array with the keys that a joining host trusts. */
     const char *used_by, *public_key; /* The name and the key of the latest host, or NULL. */
     json_t *earlier_keys;             /* An array with the keys of the other hosts. */

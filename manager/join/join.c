@@ -253,7 +253,7 @@ static bool token_admits(struct api_request *rq, const struct token_record *toke
     else if (*required_name && strcmp(required_name, name) != 0)
         api_fail(rq, 403, "forbidden", "this token is for the host %s; " DO_JOIN_AS, required_name,
                  required_name);
-    else if (!*required_name && is_new &&
+    else if ((!*required_name || token->is_only_new) && is_new &&
              rights_name_is_promised(rq->manager, name, token->role == TOKEN_CLIENT))
         api_fail(rq, 403, "forbidden",
                  "the name %s may give access to a volume, so it needs a token of its "

@@ -133,7 +133,8 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
     const struct manager *m = rq->manager;
     char secret[JOIN_SECRET_TEXT_BYTES], text[JOIN_TOKEN_TEXT_MAX];
     struct join_token t = {.storage = role == TOKEN_STORAGE};
-    struct host_history host = tokens_host_history(m->book, name);
+    bool is_only_new = json_flag(rq->body, "only_new");
+    struct host_history host = tokens_host_history(m->book, is_only_new ? NULL : name);
     t.reinstalls = t.storage && host.exists && host.is_storage;
 
     if (!principals_fill_token(m, is_bearer(role) ? NULL : name, &t)) {
@@ -158,6 +159,7 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
     record.expires_s = life_s ? now_s(m) + life_s : 0;
     record.created_by = (struct record_author){caller.text, caller.key};
     record.n_uses = json_count(rq->body, "uses");
+    record.is_only_new = is_only_new;
     record.n_keys = host.n_keys;
     record.manager_keys = manager_keys;
 
@@ -192,15 +194,17 @@ void route_create_token(struct api_request *rq)
 {
     const char *role_name = "storage", *name = NULL;
     json_int_t life_s = 0, n_uses = 1;
-    bool is_valid =
-        !rq->body || json_unpack(rq->body, "{s?s, s?s, s?I, s?I !}", "role", &role_name, "name",
-                                 &name, "life_seconds", &life_s, "uses", &n_uses) == 0;
+    int is_only_new = 0;
+    bool is_valid = !rq->body || json_unpack(rq->body, "{s?s, s?s, s?I, s?I, s?b !}", "role",
+                                             &role_name, "name", &name, "life_seconds", &life_s,
+                                             "uses", &n_uses, "only_new", &is_only_new) == 0;
     enum token_role role = token_role_parse(role_name);
 
     if (!is_valid || life_s < 0 || life_s > LIFE_MAX_S)
-        api_fail(rq, 400, "invalid",
-                 "a token takes only a role, a name, uses and life_seconds, which must not exceed "
-                 "10 years");
+        api_fail(
+            rq, 400, "invalid",
+            "a token takes only a role, a name, uses, only_new and life_seconds, which must not "
+            "exceed 10 years");
     else if (name && !parse_is_valid_name(name))
         api_fail(rq, 400, "invalid", "the name of the token is not valid; " NAME_RULE);
     else if (name && (role == TOKEN_VIEWER || role == TOKEN_OPERATOR) && is_named(rq, role, name))
@@ -211,6 +215,8 @@ void route_create_token(struct api_request *rq)
     else if (role == TOKEN_SITE && !name)
         api_fail(rq, 400, "invalid",
                  "a token for a site needs the name of that site; " DO_NAME_THE_TOKEN);
+    else if (is_only_new && is_bearer(role))
+        api_fail(rq, 400, "invalid", "only a token for a host can have only_new");
     else if (n_uses < 1 || n_uses > USES_MAX)
         api_fail(rq, 400, "invalid", "a token can admit 1 to %d hosts", USES_MAX);
     else if (json_object_get(rq->body, "uses") && (is_bearer(role) || (name && n_uses > 1)))

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test helpers: the chart runs qbd itself on the nodes of namespace_nodes.py."""
+import base64
 import contextlib
 import json
 import os
@@ -113,9 +114,19 @@ class Rig(Kubernetes):
 
         self.wait("the cluster is healthy", is_healthy)
 
+        self.require_no_secret_in_logs()
         cluster = self.status["cluster"]
         self.cluster = self.cluster or cluster
         require(cluster == self.cluster, f"the cluster {self.cluster} has become {cluster}")
+
+    def require_no_secret_in_logs(self):
+        every_pod = "-l app.kubernetes.io/name=qbd-csi --all-containers --ignore-errors --tail=-1"
+        logs = self.sh(f"kubectl -n qbd logs {every_pod}", check=False).stdout
+        status, login = self.k.call("GET", f"{SECRETS}/qbd-login")
+        secrets = ["qbd1-", "PRIVATE KEY"]
+        if status == 200:
+            secrets.append(base64.b64decode(login["data"]["password"]).decode())
+        require(not [secret for secret in secrets if secret in logs], "a log has a secret")
 
     @staticmethod
     def socket_uri(node):

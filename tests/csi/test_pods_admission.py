@@ -24,7 +24,7 @@ DIRECTORIES = "var/lib/qbd", "var/lib/qbd-data"
 
 
 def checksums(node):
-    """The lock is the only file that a refusing pod creates."""
+    """A pod locks an empty host directory before it learns the name of its host."""
     find = "find qbd qbd-data -type f ! -name run.lock -size -2000k | sort | xargs -r sha256sum"
     return run(["sh", "-c", find], cwd=f"{node.dir}/var/lib").stdout
 
@@ -71,7 +71,18 @@ def nothing_is_founded_beside_other_data(rig):
     third.boot()
     rig.wait_for_log(third, "storage.directory to an empty directory")
     require_no_cluster(rig)
+    rig.sh(f"kubectl label node {first.name} karpenter.sh/nodepool=default")
+    rig.sh(f"kubectl label node {first.name} topology.kubernetes.io/zone=zone-a")
     os.remove(f"{third.dir}/var/lib/qbd-data/precious")
+
+    def is_refused():
+        logs = rig.sh("kubectl -n qbd logs -l app.kubernetes.io/component=storage", check=False)
+        return "storage.acceptReplaceableNodes=true" in logs.stdout
+
+    rig.wait("the founder refuses the managed pool", is_refused)
+    require_no_cluster(rig)
+    chart = "qbd tools/packaging/helm/qbd-csi --namespace qbd --reset-then-reuse-values"
+    rig.sh(f"helm upgrade {chart} --set storage.acceptReplaceableNodes=true")
 
 
 def client_node_joins(rig):
@@ -80,6 +91,7 @@ def client_node_joins(rig):
     rig.wait("the client pod is ready", lambda: rig.is_ready(client, "client"))
 
     roles = {host["name"]: host["role"] for host in rig.json("host list")}
+    require(rig.json("host show node-1")["rack"] == "zone-a", "the zone is not the rack")
     require(roles[client.name] == "client", roles)
     require(client.name not in rig.pods("controller"), "the controller runs on the client node")
     rig.start_writer(client, "client")
@@ -153,12 +165,46 @@ def attacks_from_client_node(rig):
         require(refusal.returncode == 1 and "is not allowed" in refusal.stderr, refusal)
 
     own = token_of(rig, "qbd", rig.pods("client")[client.name], kubelet)
-    secret = rig.k.expect("GET", f"{SECRETS}/qbd-client-token", token=own)
-    token = base64.b64decode(secret["data"]["token"]).decode()
-    intruder = Host(rig.test, "intruder", "192.0.2.1")
-    require(intruder.join(token, intruder.disk(), check=False).returncode, "it has a disk")
-    intruder.name = "node-1"
-    require("already has a host" in intruder.join(token, check=False).stderr, "it has taken a name")
+
+    def published():
+        secret = rig.k.expect("GET", f"{SECRETS}/qbd-client-token", token=own)
+        return {key: base64.b64decode(value).decode() for key, value in secret["data"].items()}
+
+    rig.wait("no token is published", lambda: published() == {"nodes": "{}", "token": ""})
+    tokens = rig.json("cluster token --list")
+    require(all(t["name"] and t["uses_left"] == 0 for t in tokens), f"a token is left: {tokens}")
+
+
+def rights_of_storage_node(rig):
+    own, other = rig.nodes[:2]
+    token = token_of(rig, "qbd", rig.pods("storage")[own.name], rig.k.node_tokens[own.name])
+    guard = rig.pods("guard")[own.name]
+
+    def refused(method, path, body, text):
+        status, reply = rig.k.call(method, f"{path}?dryRun=All", body, token)
+        require(status >= 400 and text in reply["message"], f"{method} {path}: {reply}")
+
+    def new_guard(**spec):
+        metadata = {"name": "qbd-guard-new", "labels": guard["metadata"]["labels"]}
+        return {"metadata": metadata, "spec": guard["spec"] | spec}
+
+    rig.k.expect("POST", f"{PODS}?dryRun=All", new_guard(), token)
+    refused("POST", PODS, new_guard(nodeName=other.name), "own node")
+    refused("POST", PODS, new_guard(serviceAccountName="qbd-csi-controller"), "no account")
+    refused("POST", PODS, new_guard(volumes=[{"name": "a", "hostPath": {"path": "/"}}]), "volume")
+    refused("DELETE", f"{PODS}/{rig.pod_name(other)}", None, "own node")
+    plugin = f"{PODS}/{rig.pod_name(own, 'node')}"
+    refused("PATCH", plugin, {"metadata": {"labels": {"a": "b"}}}, "only its guard")
+
+
+def deleted_login_gets_a_new_password(rig):
+    def password():
+        return rig.k.get(f"{SECRETS}/qbd-login")["data"]["password"]
+
+    old = password()
+    rig.qbd("user delete kubernetes-csi")
+    rig.wait("the login is back", lambda: rig.json("user list"))
+    require(password() != old, "the revoked password is back")
 
 
 def attacks_from_ordinary_pod(rig):
@@ -259,6 +305,8 @@ STEPS = [
     client_node_joins,
     attacks_from_client_node,
     attacks_from_ordinary_pod,
+    rights_of_storage_node,
+    deleted_login_gets_a_new_password,
     upgrade_without_the_old_values,
     wiped_client_node,
     foreign_data_is_refused,

@@ -83,7 +83,7 @@ set_tests_properties(unit/tools/test_drive_link unit/tools/test_sandbox
   PROPERTIES SKIP_RETURN_CODE 77)
 unit_tests(tools backup_faults USES backup_world)
 set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT ${long_timeout_s})
-unit_tests(tools contents host_lock reader USES qbd_tools)
+unit_tests(tools contents host_lock node_mounts reader USES qbd_tools)
 target_sources(test_reader PRIVATE ${CMAKE_SOURCE_DIR}/tools/nbdkit/scratch.c
   ${CMAKE_SOURCE_DIR}/tools/nbdkit/reader.c ${CMAKE_SOURCE_DIR}/tools/nbdkit/cache.c)
 unit_tests(tools csi_format USES qbd_csi_node)

@@ -114,7 +114,8 @@ static bool start_child(struct supervisor *s)
 static void pause_briefly(struct supervisor *s)
 {
     clock_sleep_ms(POLL_MS);
-    log_relay_copy(s->host, s->log_positions);
+    if (s->log_positions)
+        log_relay_copy(s->host, s->log_positions);
 
     int status;
     for (pid_t pid; (pid = waitpid(-1, &status, WNOHANG)) > 0;) {
@@ -224,9 +225,20 @@ static int await_lock(const struct host *h, struct why *why)
     return 0;
 }
 
-/* Repeats pod_admit() until it succeeds or a signal asks for the stop. Each attempt runs in a
+/* The daemons of an earlier container would look like those of a stranger. */
+static int check_without_lock(struct pod *p, struct host *h, struct new_disks *disks,
+                              struct why *why)
+{
+    if (run_is_active(h))
+        return why_set(why, "another qbd cluster run still uses %s", h->dir);
+    return pod_check(p, h, disks, why);
+}
+
+typedef int admission_fn(struct pod *p, struct host *h, struct new_disks *disks, struct why *why);
+
+/* Repeats the step until it succeeds or a signal asks for the stop. Each attempt runs in a
  * child, because it may hang or take the host's lock. Its reason returns through shared memory. */
-static void await_admission(struct supervisor *s)
+static void await_admission(struct supervisor *s, admission_fn *step)
 {
     struct why *why = map_shared(sizeof *why);
     struct reminder waiting = {0};
@@ -235,7 +247,7 @@ static void await_admission(struct supervisor *s)
         if (start_child(s)) {
             struct pod *pod = s->options->pod;
             bool is_admitted =
-                pod_open(pod, why) == 0 && pod_admit(pod, s->host, s->options->disks, why) == 0;
+                pod_open(pod, why) == 0 && step(pod, s->host, s->options->disks, why) == 0;
             fflush(stdout);
             _exit(is_admitted ? EXIT_SUCCESS : EXIT_FAILURE);
         }
@@ -425,6 +437,11 @@ int run_host(struct host *h, const struct run_options *o, struct why *why)
     signal(SIGPIPE, SIG_IGN);
     set_ready(&s, false);
 
+    /* A directory that the pod refuses keeps its logs, and gets no lock. */
+    if (o->pod)
+        await_admission(&s, check_without_lock);
+    if (shared->stop_ms)
+        return 0;
     if (await_lock(h, why) < 0)
         return -1;
     json_auto_t *log_positions = log_relay_open(h), *restarts = json_object();
@@ -432,7 +449,7 @@ int run_host(struct host *h, const struct run_options *o, struct why *why)
     s.restarts = restarts;
 
     if (o->pod)
-        await_admission(&s);
+        await_admission(&s, pod_admit);
     if (shared->stop_ms)
         return 0;
     if (prepare(h, why) < 0)

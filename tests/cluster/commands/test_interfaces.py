@@ -332,7 +332,8 @@ def use_credentials(t, call, a):
     call("POST", "/v1/certificate", {"csr": own, "reconnect": True, "addresses": [a.address]})
     call("POST", "/v1/certificate", {"csr": csr(), "operator_key": "new"})
     for _ in range(2):  # The second time replaces the host's key.
-        token = call("POST", "/v1/tokens", {"role": "storage", "name": "new", "uses": 1})["token"]
+        body = {"role": "storage", "name": "new", "uses": 1, "only_new": True}
+        token = call("POST", "/v1/tokens", body)["token"]
         secret = base64.urlsafe_b64decode(token[5:])[56:72].hex()  # See base/api/join_token.c.
         body = {"secret": secret, "host": "new", "role": "storage", "csr": csr()}
         call("POST", "/v1/join", body | {"rack": "r", "addresses": ["192.0.2.1"]}, Api(a))

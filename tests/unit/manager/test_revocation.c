@@ -150,6 +150,18 @@ TEST(a_token_without_its_authors_key_ends_with_its_host)
     assert_false(works(json_text(token, "token")));
 }
 
+TEST(a_token_for_a_new_host_replaces_none)
+{
+    begin();
+    add_host("x", PRINCIPAL_STORAGE);
+    struct key thief = new_key("x");
+    struct join_token t;
+    json_t *token = call(&h1, "POST /v1/tokens {'name':'x','only_new':true}", NULL);
+    assert_null(join_token_parse(json_text(token, "token"), &t));
+    assert_false(is_granted(join_with(&thief, t)));
+    assert_true(is_granted(join_with(&thief, token_from(&h1, "x"))));
+}
+
 TEST(a_join_token_ends_with_each_manager_that_it_names)
 {
     begin();

@@ -299,8 +299,12 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
     outcome_if_interrupted(
         "the cluster is ready; qbd cluster token creates a token for the next host");
     printf("Created a cluster with the host %s at %s.\n", h->name, h->ip);
-    print_page(h);
-    print_next_command(h);
+
+    /* Many people can read the log of a pod, and the pods get their tokens in another way. */
+    if (!h->kubernetes_node[0]) {
+        print_page(h);
+        print_next_command(h);
+    }
     return 0;
 }
 

@@ -7,13 +7,11 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <sys/statvfs.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/api/join_token.h"
 #include "base/input/secret.h"
 #include "base/log/log.h"
-#include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -30,7 +28,6 @@
 #define KEPT_FREE_PERCENT 25u
 #define OVERHEAD_BYTES (UINT64_C(2) << 30) /* The write-ahead log and the metadata. */
 #define CAPACITY_MIN_BYTES (UINT64_C(1) << 30)
-#define SUFFIX_MAX 999u
 
 struct admission {
     struct pod *pod;
@@ -116,6 +113,8 @@ static int examine(struct admission *a, struct why *why)
     bool needs_disk = a->disks->n > 0 && (!a->has_replica || h->founding);
     if (needs_disk && examine_data_dir(a, why) < 0)
         return -1;
+    if (needs_disk && !a->has_data && pod_check_mounted(a->disks->dir[0], why) < 0)
+        return -1;
     if (a->has_joined)
         return 0;
 
@@ -170,7 +169,7 @@ void pod_explain_empty_directory(struct pod *p, struct new_disks *disks)
     if (disks->n == 0 || examine_data_dir(&a, &why) < 0 || a.has_data)
         return;
 
-    if (choose_capacity(&a, &why) < 0) {
+    if (pod_check_mounted(disks->dir[0], &why) < 0 || choose_capacity(&a, &why) < 0) {
         log_warning("the data directory is empty, and %s", why.text);
         return;
     }
@@ -182,56 +181,6 @@ void pod_explain_empty_directory(struct pod *p, struct new_disks *disks)
 
 /* ---- joining ---- */
 
-/* The list has names or NAME=VALUE, with commas between them. Returns the end of the name there, or
- * NULL. */
-static const char *find_listed(const char *list, const char *name)
-{
-    size_t len = strlen(name);
-    for (const char *p = list; (p = strstr(p, name)); p++)
-        if ((p == list || p[-1] == ',') && strchr(",=", p[len]))
-            return p + len;
-    return NULL;
-}
-
-static int read_creation_time(struct pod *p, uint64_t *ret_s, struct why *why)
-{
-    json_auto_t *node = kube_call(&p->kube, "GET", NULL, why, "/api/v1/nodes/%s", p->node);
-    if (!node)
-        return -1;
-
-    int64_t created_s;
-    bool has_time = parse_time(kube_text(node, "metadata.creationTimestamp"), &created_s) == 0;
-    *ret_s = has_time ? (uint64_t)created_s : 0;
-    return 0;
-}
-
-/* An autoscaler gives a new machine the name of a deleted one. That is no wiped node: the host with
- * its name has got its last certificate before the Node was created. */
-static bool is_name_of_former_host(json_t *secret, const char *name, uint64_t node_created_s)
-{
-    if (find_listed(json_text(secret, "removed-hosts"), name))
-        return true;
-
-    const char *certified = find_listed(json_text(secret, "clients-certified-s"), name);
-    return certified && *certified == '=' && strtoull(certified + 1, NULL, 10) < node_created_s;
-}
-
-/* Names the host after its node. The name of a former host can never join again, so it gets a
- * suffix such as "_2". That cannot collide, because no node has an underscore in its name. */
-static int choose_name(struct admission *a, json_t *secret, struct why *why)
-{
-    uint64_t created_s = 0;
-    if (!a->pod->is_storage && read_creation_time(a->pod, &created_s, why) < 0)
-        return -1;
-
-    struct host *h = a->host;
-    struct node_label base = pod_short_node_name(a->pod);
-    TEXT_SET(h->name, base.s);
-    for (unsigned n = 2; n <= SUFFIX_MAX && is_name_of_former_host(secret, h->name, created_s); n++)
-        snprintf(h->name, sizeof h->name, "%s_%u", base.s, n);
-    return 0;
-}
-
 static bool is_own_disk(const struct admission *a)
 {
     char prefix[2 * NAME_MAX_BYTES];
@@ -239,7 +188,8 @@ static bool is_own_disk(const struct admission *a)
     return strncmp(a->disk.name, prefix, strlen(prefix)) == 0;
 }
 
-/* The command needs no standard input, which some versions of containerd close too early. */
+/* The token is an argument, because containerd 1.6 breaks the standard input of kubectl exec. An
+ * audit log may record it, but it works only once, and the pod uses it within a second. */
 static int ask_for_administrator(const struct admission *a, struct why *why)
 {
     const struct pod *p = a->pod;
@@ -249,11 +199,33 @@ static int ask_for_administrator(const struct admission *a, struct why *why)
             " -- qbd cluster token --role %s --name %s",
             p->kube.namespace, p->is_storage ? "storage" : "client", a->host->name);
 
-    return why_set(why,
-                   "the cluster already has the host %s, but this node has lost its keys. If the "
-                   "node was wiped, admit it again with: kubectl --namespace %s exec %s -- sh -c "
-                   "'echo $0 >" ADMINISTRATOR_TOKEN "' \"$(%s)\"",
-                   a->host->name, p->kube.namespace, p->name, create.text);
+    return why_set(
+        why,
+        "the cluster already has the host %s, but this node has lost its keys. If the node was "
+        "wiped, admit it again with: kubectl --namespace %s exec %s -- sh -c "
+        "'echo $0 >" ADMINISTRATOR_TOKEN "' \"$(%s)\"",
+        a->host->name, p->kube.namespace, p->name, create.text);
+}
+
+/* Returns this node's entry in the Secret of its DaemonSet (pod_publish_tokens()), or NULL. */
+static json_t *read_entry(struct pod *p, struct why *why)
+{
+    json_auto_t *secret =
+        pod_read_secret(p, p->is_storage ? STORAGE_TOKEN_SECRET : CLIENT_TOKEN_SECRET, why);
+    json_auto_t *nodes = json_loads(json_text(secret, "nodes"), 0, NULL);
+    json_t *entry = json_object_get(nodes, p->node);
+
+    /* A leader of 0.4 has one token for all nodes, and a waiting node would stop the upgrade. */
+    if (*json_text(secret, "token"))
+        return json_pack("{ss ss}", "name", pod_short_name(p->node).s, "token",
+                         json_text(secret, "token"));
+    if (json_flag(entry, "is_known") || *json_text(entry, "token"))
+        return json_incref(entry);
+
+    if (secret)
+        why_set(why, "no leading manager has published a token for this node yet; if that lasts, "
+                     "read the logs of the other storage pods");
+    return NULL;
 }
 
 /* Joins with the published token. A wiped node needs an administrator's token instead, because the
@@ -261,16 +233,12 @@ static int ask_for_administrator(const struct admission *a, struct why *why)
 static int join(struct admission *a, struct why *why)
 {
     struct pod *p = a->pod;
-    json_auto_t *secret =
-        pod_read_secret(p, p->is_storage ? STORAGE_TOKEN_SECRET : CLIENT_TOKEN_SECRET, why);
-    if (!secret)
+    json_auto_t *entry = read_entry(p, why);
+    if (!entry || (!a->has_joined && pod_take_zone(p, a->host, why) < 0))
         return -1;
-    if (!json_text(secret, "token")[0])
-        return why_set(why, "no leading manager has published a token yet; if that lasts, read the "
-                            "logs of the other storage pods");
 
-    if (!a->has_joined && choose_name(a, secret, why) < 0)
-        return -1;
+    if (!a->has_joined)
+        TEXT_SET(a->host->name, json_text(entry, "name"));
     if (!a->has_joined && a->has_data && !is_own_disk(a))
         return why_set(why,
                        "the data directory holds the disk %s, which is not of this node; move it "
@@ -280,11 +248,11 @@ static int join(struct admission *a, struct why *why)
     /* After an interrupted join, the cluster knows the name and this node still has the key. */
     char token[JOIN_TOKEN_TEXT_MAX];
     bool has_key = access(host_path(a->host, "tls/client-key.pem").s, F_OK) == 0;
-    bool is_wiped = !has_key && find_listed(json_text(secret, "hosts"), a->host->name);
+    bool is_wiped = !has_key && json_flag(entry, "is_known");
     if (!file_read_text(token, sizeof token, ADMINISTRATOR_TOKEN) || !secret_trim(token)[0]) {
-        if (is_wiped)
+        if (is_wiped || !*json_text(entry, "token"))
             return ask_for_administrator(a, why);
-        TEXT_SET(token, json_text(secret, "token"));
+        TEXT_SET(token, json_text(entry, "token"));
     }
 
     bool formats_disk = a->disks->n > 0 && !a->has_data && !a->has_replica;
@@ -303,7 +271,9 @@ static int join(struct admission *a, struct why *why)
 static int found_cluster(struct admission *a, struct why *why)
 {
     if (!a->has_joined)
-        TEXT_SET(a->host->name, pod_short_node_name(a->pod).s);
+        TEXT_SET(a->host->name, pod_short_name(a->pod->node).s);
+    if (!a->has_joined && pod_take_zone(a->pod, a->host, why) < 0)
+        return -1;
     if (!a->has_data && choose_capacity(a, why) < 0)
         return -1;
     return setup_init(a->host, a->disks, 0, why);
@@ -356,24 +326,38 @@ static void warn_of_role(const struct admission *a)
                     "it from a drain; see docs/guide/kubernetes.md#choose-the-storage-nodes");
 }
 
-int pod_admit(struct pod *p, struct host *h, struct new_disks *disks, struct why *why)
+/* A container that has crashed must also start again while the API server is down. */
+static bool was_admitted(const struct admission *a)
 {
-    struct admission a = {.pod = p, .host = h, .disks = disks};
-    if (examine(&a, why) < 0) {
+    return a->has_joined && access(POD_SCRATCH_DIR "/" ADMITTED_FILE, F_OK) == 0;
+}
+
+/* Changes nothing on the node. Returns 1 if this pod must found the cluster, 0, or -1. */
+static int decide(struct admission *a, struct why *why)
+{
+    if (examine(a, why) < 0) {
         /* The other nodes can adopt their cluster without this one, but must not found one. */
         json_auto_t *map = NULL;
-        if (p->is_storage)
-            agreement_seek(p, REPORT_UNUSABLE, &map, &(struct why){0});
+        if (a->pod->is_storage)
+            agreement_seek(a->pod, REPORT_UNUSABLE, &map, &(struct why){0});
         return -1;
     }
 
-    /* A container that has crashed must also start again while the API server is down. */
-    if (a.has_joined && access(POD_SCRATCH_DIR "/" ADMITTED_FILE, F_OK) == 0)
-        return 0;
+    int must_found = was_admitted(a) ? 0 : agree_on_cluster(a, why);
+    return must_found > 0 && pod_check_founding(a->pod, why) < 0 ? -1 : must_found;
+}
 
-    int must_found = agree_on_cluster(&a, why);
-    if (must_found < 0)
-        return -1;
+int pod_check(struct pod *p, struct host *h, struct new_disks *disks, struct why *why)
+{
+    return decide(&(struct admission){.pod = p, .host = h, .disks = disks}, why) < 0 ? -1 : 0;
+}
+
+int pod_admit(struct pod *p, struct host *h, struct new_disks *disks, struct why *why)
+{
+    struct admission a = {.pod = p, .host = h, .disks = disks};
+    int must_found = decide(&a, why);
+    if (must_found < 0 || was_admitted(&a))
+        return must_found;
 
     TEXT_SET(h->kubernetes_node, p->node);
     bool is_complete = a.has_frontend && (a.has_replica || host_is(h, "client"));

@@ -11,9 +11,6 @@
 #include "tools/host/pod/founding.h"
 #include "tools/host/pod/pod_internal.h"
 
-#define STORAGE_PODS_PATH \
-    "/api/v1/namespaces/%s/pods?labelSelector=app.kubernetes.io/component%%3Dstorage"
-
 struct collection {
     json_t *entries; /* The next entries of the ConfigMap. */
     json_t *reports; /* The same reports by the names of their nodes. */
@@ -52,7 +49,8 @@ static int count_nodes(struct pod *p, size_t *ret, struct why *why)
 static int collect_reports(struct pod *p, json_t *old_entries, const char *own,
                            struct collection *c, struct why *why)
 {
-    json_auto_t *pods = kube_call(&p->kube, "GET", NULL, why, STORAGE_PODS_PATH, p->kube.namespace);
+    json_auto_t *pods =
+        kube_call(&p->kube, "GET", NULL, why, PODS_PATH, p->kube.namespace, "storage");
     if (!pods || count_nodes(p, &c->n_nodes, why) < 0)
         return -1;
 

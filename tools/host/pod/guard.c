@@ -20,7 +20,7 @@
 /* Returns 1 if a drain may have evicted the guard and may still be running, 0, or -1. */
 static int is_drained(struct pod *p, struct why *why)
 {
-    json_auto_t *node = kube_call(&p->kube, "GET", NULL, why, "/api/v1/nodes/%s", p->node);
+    json_auto_t *node = kube_call(&p->kube, "GET", NULL, why, NODE_PATH, p->node);
     if (!node)
         return -1;
 
@@ -44,7 +44,7 @@ static int delete_guard(struct pod *p, const char *path, struct why *why)
 int guard_keep(struct pod *p, struct why *why)
 {
     char name[KUBE_NAME_BYTES], path[PATH_MAX];
-    snprintf(name, sizeof name, "qbd-guard-%s", pod_short_node_name(p).s);
+    snprintf(name, sizeof name, "qbd-guard-%s", pod_short_name(p->node).s);
     snprintf(path, sizeof path, POD_PATH, p->kube.namespace, name);
 
     json_auto_t *guard = kube_call(&p->kube, "GET", NULL, why, "%s", path);

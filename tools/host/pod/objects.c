@@ -14,19 +14,19 @@
 #define SHORT_NAME_LEN (HOST_NAME_LEN_MAX - 4)
 #define HASH_DIGITS 8
 
-struct node_label pod_short_node_name(const struct pod *p)
+struct node_label pod_short_name(const char *node)
 {
     struct node_label name;
-    if (strlen(p->node) <= SHORT_NAME_LEN) {
-        TEXT_SET(name.s, p->node);
+    if (strlen(node) <= SHORT_NAME_LEN) {
+        TEXT_SET(name.s, node);
         return name;
     }
 
     /* A long name is cut to the start of its first label, and a hash keeps it unique. */
     char hash[PKI_DIGEST_TEXT_BYTES];
-    struct pki_digest digest = pki_digest(p->node, strlen(p->node));
-    int len = (int)min_u64(strcspn(p->node, "."), SHORT_NAME_LEN - HASH_DIGITS - 1);
-    snprintf(name.s, sizeof name.s, "%.*s-%.*s", len, p->node, HASH_DIGITS,
+    struct pki_digest digest = pki_digest(node, strlen(node));
+    int len = (int)min_u64(strcspn(node, "."), SHORT_NAME_LEN - HASH_DIGITS - 1);
+    snprintf(name.s, sizeof name.s, "%.*s-%.*s", len, node, HASH_DIGITS,
              pki_digest_text(&digest, hash));
     return name;
 }

@@ -5,6 +5,8 @@
 #include "base/util/uuid.h"
 #include "tools/host/pod/pod_internal.h"
 
+#define REFUSAL_LASTS_MS 60000u
+
 int pod_open(struct pod *p, struct why *why)
 {
     p->name = getenv("QBD_POD");
@@ -52,24 +54,15 @@ int pod_maintain(struct pod *p, const struct host *h, struct why *why)
     if (strcmp(leader, own_manager) == 0) {
         has_failed |= record_leader(p, map, leader, why) < 0;
         has_failed |= guard_update_budget(p, h, why) < 0;
-        has_failed |= secrets_publish(p, h, why) < 0;
+        has_failed |= pod_publish_tokens(p, h, why) < 0;
+        has_failed |= pod_publish_login(p, h, why) < 0;
         return has_failed ? -1 : 0;
     }
-
-    /* Another leader may change the driver's password, so this pod sets it again if it leads. */
-    p->password[0] = '\0';
 
     /* Only the pod of the leader updates the budget. Without one, no drain may be allowed. */
     if (!leader[0] || !json_text_is(map, "leader", leader))
         has_failed |= guard_forbid_evictions(p, why) < 0;
     return has_failed ? -1 : 0;
-}
-
-/* An uninstallation also deletes the pod's service account and its rights. */
-static bool is_deleted(const struct kube *k, json_t *object)
-{
-    return kube_is_terminating(object) || k->status == KUBE_NOT_FOUND ||
-           k->status == KUBE_UNAUTHORIZED || k->status == KUBE_FORBIDDEN;
 }
 
 bool pod_is_uninstalled(struct pod *p)
@@ -78,13 +71,19 @@ bool pod_is_uninstalled(struct pod *p)
     struct why ignored;
     json_auto_t *set =
         kube_call(k, "GET", NULL, &ignored, DAEMON_SET_PATH, k->namespace, STORAGE_DAEMON_SET);
-    if (!set || is_deleted(k, set))
-        return is_deleted(k, set);
 
     /* Kubernetes deletes the pods of a namespace before its other objects. */
     json_auto_t *namespace =
-        kube_call(k, "GET", NULL, &ignored, "/api/v1/namespaces/%s", k->namespace);
-    return is_deleted(k, namespace);
+        set ? kube_call(k, "GET", NULL, &ignored, "/api/v1/namespaces/%s", k->namespace) : NULL;
+    if (kube_is_terminating(set) || kube_is_terminating(namespace) || k->status == KUBE_NOT_FOUND)
+        return true;
+
+    /* An uninstallation also deletes the pod's account and its rights. An API server that is
+     * starting gives the same answers, but only briefly. */
+    bool is_refused = k->status == KUBE_UNAUTHORIZED || k->status == KUBE_FORBIDDEN;
+    if (!is_refused || !p->refused_since_ms)
+        p->refused_since_ms = is_refused ? clock_now_ms() : 0;
+    return is_refused && clock_now_ms() >= p->refused_since_ms + REFUSAL_LASTS_MS;
 }
 
 int pod_abandon(struct pod *p, struct why *why)

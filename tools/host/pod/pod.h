@@ -17,11 +17,17 @@ struct pod {
     /* The rest is what pod_maintain() remembers between its calls. */
     bool has_applied_guard;
     uint64_t guard_seen_ms; /* When the guard last existed, or 0 if no drain can be under way. */
-    char password[64];      /* The driver's password, if this process has set it as the leader. */
+    char password[64];      /* The driver's password, which has worked at verified_ms. */
+    uint64_t verified_ms;
+    uint64_t refused_since_ms; /* For pod_is_uninstalled(), or 0. */
 };
 
 /* Sends no request. A process must call it again after a fork. */
 MUST_USE int pod_open(struct pod *p, struct why *why);
+
+/* Returns 0 if the directories of the node are empty or belong to the pods' cluster. It changes
+ * nothing in them. Otherwise it is like pod_admit(). */
+MUST_USE int pod_check(struct pod *p, struct host *h, struct new_disks *disks, struct why *why);
 
 /* Takes the next step toward a host directory whose daemons may run: it founds the cluster, joins
  * it, or checks the data of an earlier pod. It erases nothing. Returns 0 if the daemons may run.
@@ -38,7 +44,8 @@ void pod_explain_empty_directory(struct pod *p, struct new_disks *disks);
  * storage pod whose host runs. It continues after a failure, and reports the last one. */
 MUST_USE int pod_maintain(struct pod *p, const struct host *h, struct why *why);
 
-/* Returns true if no pod will replace this one, because the chart or its namespace is deleted. */
+/* Returns true if no pod will replace this one, because the chart or its namespace is deleted.
+ * Call it repeatedly, because a refusal of the API server counts only if it lasts. */
 bool pod_is_uninstalled(struct pod *p);
 /* Deletes this storage pod by force, so that its successor starts although this one cannot end. */
 MUST_USE int pod_abandon(struct pod *p, struct why *why);

@@ -4,6 +4,8 @@
 #ifndef QBD_TOOLS_HOST_POD_POD_INTERNAL_H
 #define QBD_TOOLS_HOST_POD_POD_INTERNAL_H
 
+#include "base/input/mount_table.h"
+#include "base/util/text.h"
 #include "tools/host/pod/pod.h"
 
 #define POD_TEMPLATE_DIR "/etc/qbd-pod"
@@ -21,6 +23,11 @@
 #define SECRET_PATH "/api/v1/namespaces/%s/secrets/%s"
 #define POD_PATH "/api/v1/namespaces/%s/pods/%s"
 #define DAEMON_SET_PATH "/apis/apps/v1/namespaces/%s/daemonsets/%s"
+/* This one takes the namespace and a component, such as "storage". */
+#define PODS_PATH "/api/v1/namespaces/%s/pods?labelSelector=app.kubernetes.io/component%%3D%s"
+#define NODE_PATH "/api/v1/nodes/%s"
+
+#define ZONE_LABEL "topology.kubernetes.io/zone"
 
 /* ---- objects.c ---- */
 
@@ -29,7 +36,7 @@ struct node_label {
 };
 /* Returns the name of the node, or a unique short form of it. It is valid in qbd and in Kubernetes,
  * and leaves room for a suffix of four characters. */
-struct node_label pod_short_node_name(const struct pod *p);
+struct node_label pod_short_name(const char *node);
 
 /* Fills the chart's template `file` with `values` and with ${OWNER}, and applies it at the path.
  * Kubernetes deletes the object when the chart is uninstalled. It takes the reference to `values`.
@@ -51,10 +58,26 @@ enum agreement { AGREEMENT_PENDING, AGREEMENT_FOUND, AGREEMENT_REACHED };
  * With AGREEMENT_FOUND, this pod must found the cluster. Otherwise `why` has the reason. */
 enum agreement agreement_seek(struct pod *p, const char *report, json_t **ret_map, struct why *why);
 
-/* ---- secrets.c ---- */
+/* ---- tokens.c and login.c, for the pod of the leader ---- */
 
-/* Publishes the driver's login, and tokens while a pod may need one. Only the leader calls it. */
-MUST_USE int secrets_publish(struct pod *p, const struct host *h, struct why *why);
+/* The entry `nodes` of each Secret maps the nodes whose pods are not ready to JSON objects. Each
+ * has the host's `name`, whether that `is_known`, and usually the `id` and the text of a `token`.
+ */
+MUST_USE int pod_publish_tokens(struct pod *p, const struct host *h, struct why *why);
+MUST_USE int pod_publish_login(struct pod *p, const struct host *h, struct why *why);
+
+/* ---- node_checks.c ---- */
+
+/* Fails if the node's fstab has a file system for the data directory that is not mounted. */
+MUST_USE int pod_check_mounted(const char *dir, struct why *why);
+/* Returns the mount point of that file system, or NULL. `node_dir` is the directory's path on the
+ * node, and `mounted_root` its path in the file system on which it really is. */
+const char *pod_find_missing_mount(const struct mount_table *fstab, const char *node_dir,
+                                   const char *mounted_root);
+/* Fails if a provider may replace a storage node, unless the user has accepted that. */
+MUST_USE int pod_check_founding(struct pod *p, struct why *why);
+/* Makes the node's zone the rack of a new host. */
+MUST_USE int pod_take_zone(struct pod *p, struct host *h, struct why *why);
 
 /* ---- guard.c ---- */
 

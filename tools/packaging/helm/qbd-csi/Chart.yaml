@@ -5,5 +5,5 @@ description: Replicated block storage, with its CSI driver. It can also use an o
 type: application
 version: 0.5.0-dev
 appVersion: 0.5.0-dev
-kubeVersion: ">=1.29.0-0"
+kubeVersion: ">=1.30.0-0"
 keywords: [csi, storage, block]

@@ -13,6 +13,9 @@ storage:
   labeledNodesOnly: false
   # The directory for the data on each storage node, on ext4 or XFS. Never change it later.
   directory: /var/lib/qbd-data
+  # A new cluster on the nodes of a managed pool (EKS, Karpenter, GKE or AKS) needs true. It accepts
+  # that the provider may replace nodes faster than qbd copies their data, which loses volumes.
+  acceptReplaceableNodes: false
   # The most data of each new node, such as 500G for 500 GiB. By default, a quarter of the
   # directory's file system stays free, so that kubelet evicts no pods.
   capacity: ""
@@ -30,8 +33,9 @@ managers: []
 # For an outside cluster: the Secret in the release's namespace that has the keys ca-cert.pem, user
 # and password. Create that user with `qbd user add NAME --csi`.
 credentialsSecret: qbd-csi
-# The secret also has manager-keys, and the controller logs in only at those managers.
-checkManagerKeys: false
+# With true, the Secret also has manager-keys, and the controller logs in only at those managers.
+# That is the default, unless you upgrade a release that does not check them.
+checkManagerKeys: null
 
 storageClass:
   create: true

@@ -27,6 +27,17 @@ app.kubernetes.io/component: {{ . }}
 {{- if and .Values.snapshots.enabled $hasApi }}true{{ end }}
 {{- end }}
 
+{{/* It is not empty if the controller requires the keys of an outside cluster's managers. */}}
+{{- define "qbd-csi.checksManagerKeys" -}}
+{{- if kindIs "bool" .Values.checkManagerKeys }}
+{{- if .Values.checkManagerKeys }}true{{ end }}
+{{- else }}
+{{- $old := lookup "apps/v1" "Deployment" .Release.Namespace "qbd-csi-controller" }}
+{{- $volumes := dig "spec" "template" "spec" "volumes" list $old | toJson }}
+{{- if or (not $old) (contains "manager-keys" $volumes) }}true{{ end }}
+{{- end }}
+{{- end }}
+
 {{/* A kubelet may set most labels of its own node, but none with this prefix. */}}
 {{- define "qbd-csi.storageLabel" -}}
 node-restriction.kubernetes.io/qbd-storage

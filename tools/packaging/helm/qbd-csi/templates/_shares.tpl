@@ -3,11 +3,6 @@ SPDX-License-Identifier: Apache-2.0
 A share is a ReadWriteMany claim of a file system (docs/internals/csi.md#shares).
 */}}
 
-{{/* It is empty if Kubernetes lacks the admission policies that limit the controller's rights. */}}
-{{- define "qbd-csi.hasShares" -}}
-{{ if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}true{{ end }}
-{{- end }}
-
 {{/* The controller derives the same name from its own namespace. */}}
 {{- define "qbd-csi.shareNamespace" -}}
 {{ printf "%s-nfs" .Release.Namespace | quote }}

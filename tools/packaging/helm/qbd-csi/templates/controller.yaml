@@ -67,16 +67,12 @@ spec:
             {{- if .Values.podFailover.enabled }}
             - --pod-failover
             {{- end }}
-            {{- if include "qbd-csi.hasShares" . }}
             - --share-templates=/etc/qbd-shares
-            {{- end }}
           {{- include "qbd-csi.unprivileged" . | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{- toYaml .Values.controller.resources | nindent 12 }}
           volumeMounts:
-            {{- if include "qbd-csi.hasShares" . }}
             - {name: shares, mountPath: /etc/qbd-shares, readOnly: true}
-            {{- end }}
             - {name: socket, mountPath: /csi}
             - {name: credentials, mountPath: /etc/qbd-csi, readOnly: true}
             - name: token
@@ -115,10 +111,8 @@ spec:
       volumes:
         - name: socket
           emptyDir: {medium: Memory}
-        {{- if include "qbd-csi.hasShares" . }}
         - name: shares
           configMap: {name: qbd-csi-shares}
-        {{- end }}
         - name: credentials
           secret:
             defaultMode: 0440
@@ -132,7 +126,7 @@ spec:
               - {key: ca-cert.pem, path: ca-cert.pem}
               - {key: user, path: user}
               - {key: password, path: password}
-              {{- if .Values.checkManagerKeys }}
+              {{- if include "qbd-csi.checksManagerKeys" . }}
               - {key: manager-keys, path: manager-keys}
               {{- end }}
             {{- end }}

@@ -80,7 +80,7 @@ metadata:
   name: qbd-client
   labels: {{- include "qbd-csi.labels" . | nindent 4 }}
 rules:
-  # The age of its Node tells a pod whether a known name belongs to an earlier machine.
+  # A new host takes its rack from the zone of its Node.
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
 {{- range list "qbd-storage" "qbd-client" }}
 ---

@@ -68,6 +68,10 @@ spec:
           {{- if $isStorage }}
             # By default, a replica would size itself as if the node were a storage server.
             - {name: QBD_REPLICA_OPTIONS, value: "--memory {{ .Values.storage.replicaMemory }}"}
+            - {name: QBD_NODE_DIRECTORY, value: {{ clean .Values.storage.directory | quote }}}
+            {{- if .Values.storage.acceptReplaceableNodes }}
+            - {name: QBD_ACCEPT_REPLACEABLE_NODES, value: "1"}
+            {{- end }}
           # It has the credentials for backups to S3.
           envFrom:
             - secretRef: {name: qbd-backup, optional: true}
@@ -95,6 +99,8 @@ spec:
             {{- if $isStorage }}
             # After a reboot, the node may mount the drive later than it starts this pod.
             - {name: data, mountPath: /var/lib/qbd-data, mountPropagation: HostToContainer}
+            # The node's fstab says whether that drive is still missing. It may not exist.
+            - {name: node-etc, mountPath: /run/node-etc, readOnly: true}
             - {name: templates, mountPath: /etc/qbd-pod, readOnly: true}
             {{- end }}
       volumes:
@@ -109,6 +115,8 @@ spec:
         {{- if $isStorage }}
         - name: data
           hostPath: {path: {{ quote .Values.storage.directory }}, type: DirectoryOrCreate}
+        - name: node-etc
+          hostPath: {path: /etc, type: Directory}
         - name: templates
           configMap: {name: qbd-pod-templates}
         {{- end }}

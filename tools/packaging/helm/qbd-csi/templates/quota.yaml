@@ -1,10 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # GKE admits pods of the critical priority classes only in a namespace that has a quota for them.
 {{- if .Capabilities.APIVersions.Has "networking.gke.io/v1" }}
-{{- $namespaces := list (quote .Release.Namespace) }}
-{{- if include "qbd-csi.hasShares" . }}
-{{- $namespaces = append $namespaces (include "qbd-csi.shareNamespace" .) }}
-{{- end }}
+{{- $namespaces := list (quote .Release.Namespace) (include "qbd-csi.shareNamespace" .) }}
 {{- range $namespaces }}
 ---
 apiVersion: v1

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The controller's rights for the NFS servers of shares.yaml. It also uses the sidecars' rights for
 # PersistentVolumes, VolumeAttachments and nodes.
-{{- if include "qbd-csi.hasShares" . }}
 {{- $namespace := include "qbd-csi.shareNamespace" . }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -126,5 +125,4 @@ metadata:
 spec:
   policyName: {{ . }}
   validationActions: [Deny]
-{{- end }}
 {{- end }}

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 # The NFS servers of ReadWriteMany claims (docs/internals/csi.md#shares).
-{{- if include "qbd-csi.hasShares" . }}
 {{- $namespace := include "qbd-csi.shareNamespace" . }}
 # They have their own namespace, which has none of qbd's Secrets and service accounts.
 apiVersion: v1
@@ -146,4 +145,3 @@ data:
               emptyDir: {medium: Memory, sizeLimit: 1Mi}
             - name: export
               persistentVolumeClaim: {claimName: "qbd-${ID}"}
-{{- end }}
