@@ -9,7 +9,6 @@ nothing. The page says when its data is out of date, and the console stays free 
 import http.server
 import json
 import os
-import pathlib
 import re
 import signal
 import socket
@@ -536,17 +535,22 @@ def test_settings(c, b):
     b.see(f"version {version}", "tbody")
 
 
-def test_config(t, c, b):
+def test_config(c, b):
     def choose(text):
-        pathlib.Path(t.path("cluster.json")).write_text(text, "utf-8-sig")
-        b.driver.find_element("name", "file").send_keys(t.path("cluster.json"))
+        b.script(
+            """const chosen = new DataTransfer();
+            chosen.items.add(new File(["\\ufeff", arguments[0]], "cluster.json"));
+            document.querySelector("[name=file]").files = chosen.files;""",
+            text,
+        )
         b.press("Show changes")
 
     b.press("Settings")
     b.script("URL.createObjectURL = (b) => { b.text().then((s) => { window.saved = s; }); }")
-    b.script("HTMLAnchorElement.prototype.click = function () { window.file = this.download; }")
+    b.script("HTMLAnchorElement.prototype.click = () => {}")
     b.press("Download file")
     text = wait_until("the download", lambda: b.script("return window.saved"))
+    b.script("delete HTMLAnchorElement.prototype.click")
     require(text == c.tool("config", "export").stdout, f"the page has saved {text}")
 
     b.press("Apply file")
@@ -558,6 +562,7 @@ def test_config(t, c, b):
     b.confirm("Reduce protection and apply")
     require(c.json("cluster", "get")["heal-after"] == "3h", "the file was not applied")
     c.set("heal-after", "15m")
+    b.require_quiet_console("/v1/config.* 400")
 
 
 def test_charts(t, c, b):
@@ -788,7 +793,7 @@ def scenario(t):
         test_addresses(b, page)
         test_help(b)
         test_settings(c, b)
-        test_config(t, c, b)
+        test_config(c, b)
         test_properties(c, b)
         test_detach(c, b)
         test_selection(c, b)

@@ -284,6 +284,9 @@ static bool has_loaded(void *user)
 /* The leader dies while it writes the loaded records. */
 TEST(the_next_leader_finishes_an_interrupted_load)
 {
+    /* The catalog would store a few records with one atomic write. */
+    for (unsigned i = 0; i < 60; i++)
+        ask("PUT /v1/schedule-templates/t%u {'every':'1d','keep':3}", i);
     configure();
     const char *before = exported();
     uint64_t generation = 1;
