@@ -227,7 +227,7 @@ def test_properties(c, b):
     b.see("for the first one", ".verdict")
     b.press("Volumes")
     b.see("Not yet", "tbody")
-    c.tool("cluster", "set", "default-schedule", "none")
+    c.tool("cluster", "set", "default-schedule", "none", "--yes")
     b.press("Protection")
     b.change("Delete: gold", {}, "Delete template")
     b.press("Mirrors")
