@@ -46,7 +46,7 @@ def recipes():
     """Returns the commands of each recipe, and the name of the volume that is in use afterward."""
     trash = lines("volumes", "Delete a volume", "qbd")
     delete, undelete = (re.sub(r"orders.*", "db", trash[i]) for i in (0, 2))
-    restore = lines("disaster-recovery", "When the whole cluster is lost", "restore")[0]
+    restore = lines("disaster-recovery", "When the whole cluster is lost", "restore", 2)[0]
     restore = restore.replace("s3://backups/qbd", "TARGET").replace("monday", "before-upgrade")
     back_up = "qbd backup create db@before-upgrade TARGET"
     return {
