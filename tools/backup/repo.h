@@ -145,6 +145,7 @@ struct backup {
     bool is_listed;           /* Otherwise only the index names it. */
     bool is_missing;          /* Neither file of its manifest was found. */
     bool is_open;             /* qbd backup open serves it, so it must not be deleted. */
+    bool is_sole_origin;      /* A restored volume has no other backup, so it must stay too. */
     bool has_bad_object, is_chosen, is_deleted;
 };
 

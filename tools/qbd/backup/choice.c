@@ -3,6 +3,7 @@
 #include <fnmatch.h>
 #include <stdlib.h>
 
+#include "base/api/remedy.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/lib/common/outcome.h"
@@ -10,7 +11,7 @@
 #include "tools/backup/known_targets.h"
 #include "tools/backup/upkeep/prune.h"
 
-#define PAUSE_ANSWER_MS 3000u
+#define ANSWER_MS 3000u
 
 /* The pattern is the id of a backup, or [CLUSTER/]VOLUME[@SNAPSHOT]. NULL matches every backup. */
 static bool matches(const struct backup *b, const char *pattern)
@@ -127,21 +128,30 @@ static int open_repo(struct invocation *in, struct repo *r)
 }
 
 /* A rescue must not wait for a cluster that is down, so only an answer counts. */
-void choice_obey_pause(struct invocation *in, struct choice *c)
+json_t *choice_ask_cluster(struct invocation *in, const char *path)
 {
     struct why ignored;
     if (backup_is_scheduled())
-        return;
+        return NULL;
     if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &ignored) < 0)
-        return;
+        return NULL;
 
     struct api_client *api = &in->cluster.api;
     unsigned wait_ms = api->wait_ms, answer_ms = api->answer_ms;
     api->wait_ms = 0;
-    api->answer_ms = PAUSE_ANSWER_MS;
-    c->repo.is_paused = backup_find_pause(in) > 0;
+    api->answer_ms = ANSWER_MS;
+    json_t *reply = cluster_call(&in->cluster, "GET", NULL, &ignored, "%s", path);
     api->wait_ms = wait_ms;
     api->answer_ms = answer_ms;
+    return reply;
+}
+
+void choice_obey_pause(struct invocation *in, struct choice *c)
+{
+    json_auto_t *pause = choice_ask_cluster(in, "/v1/backup-pause");
+    c->repo.is_paused = json_flag(pause, "paused");
+    if (c->repo.is_paused)
+        in->why = remedy_as_commands(BACKUPS_PAUSED_TEXT);
 }
 
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c))

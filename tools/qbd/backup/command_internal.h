@@ -46,6 +46,9 @@ void choice_make(struct choice *c, const char *pattern);
 bool choice_find_named_lineage(const struct choice *c, const char *pattern, struct tag *ret);
 /* Opens the target, chooses the backups that match the pattern, and calls `act` with them. */
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c));
+/* Returns the reply of this host's cluster to a GET, which the caller owns. It returns NULL without
+ * a prompt answer, and in a command of a schedule. */
+json_t *choice_ask_cluster(struct invocation *in, const char *path);
 /* Sets c->repo.is_paused, with the reason in in->why, if this host's cluster is paused. */
 void choice_obey_pause(struct invocation *in, struct choice *c);
 unsigned backup_keep_option(struct invocation *in);

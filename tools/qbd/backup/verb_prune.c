@@ -15,7 +15,7 @@
 static bool has_expired(struct invocation *in, const struct choice *c, size_t i)
 {
     const struct backup *b = &c->list.backup[i];
-    return !b->is_open &&
+    return !b->is_open && !b->is_sole_origin &&
            prune_has_expired(&c->list, b, in->option[VERB_KEEP] ? backup_keep_option(in) : 0);
 }
 
@@ -48,6 +48,37 @@ static int spare_open_backups(struct invocation *in, struct choice *c)
         fprintf(stderr, "%s: warning: %s stays, because it is open\n", in->name, backup_label(b).s);
     }
     return 0;
+}
+
+/* The restore of a cluster reports the backup that it has used as the volume's last one. */
+static bool has_only_origin(const json_t *volume, const struct backup *b)
+{
+    const json_t *last = json_object_get(volume, "last_backup");
+    return json_text_is(volume, "restored_from", backup_reference_of(b).s) &&
+           (!json_is_object(last) || json_text_is(last, "snapshot", b->manifest.snapshot));
+}
+
+/* The status counts the backups of a lost cluster for the volumes that were restored from them. An
+ * operator who relies on it would delete them too early. */
+static void spare_sole_origins(struct invocation *in, struct choice *c)
+{
+    json_auto_t *volumes = in->option[VERB_KEEP] ? choice_ask_cluster(in, "/v1/volumes") : NULL;
+    json_t *volume;
+    size_t i;
+
+    json_array_foreach(volumes, i, volume) {
+        for (size_t k = 0; *json_text(volume, "restored_from") && k < c->list.n; k++) {
+            struct backup *b = &c->list.backup[k];
+            if (!has_only_origin(volume, b) || !has_expired(in, c, k))
+                continue;
+
+            b->is_sole_origin = true;
+            fprintf(stderr,
+                    "%s: warning: %s stays, because %s was restored from it and has no backup of "
+                    "its own yet\n",
+                    in->name, backup_label(b).s, json_text(volume, "name"));
+        }
+    }
 }
 
 /* Asks the user to confirm the loss of the expired backups, and of the data that --force frees. */
@@ -264,6 +295,7 @@ static int prune_chosen(struct invocation *in, struct choice *c)
         choice_find_damage(in, c, &c->lineages) < 0)
         return why_append(&in->why, "nothing was deleted");
 
+    spare_sole_origins(in, c);
     if (spare_open_backups(in, c) < 0 || confirm_loss(in, c) < 0)
         return -1;
 
