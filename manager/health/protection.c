@@ -57,8 +57,9 @@ static const struct tested_place *find_test(const struct inventory_node *manager
     return NULL;
 }
 
-/* A backup that no manager sees was deleted, which its schedule finds out. Two keys can both pass
- * their tests only while the target has no backup yet, and the leader's key would then decide. */
+/* A backup that no manager sees was deleted, which the leader tells its schedule. Two keys can both
+ * pass their tests only while the target has no backup yet, and the leader's key would then decide.
+ */
 static struct why compare_tests(const struct inventory *inv, const struct tested_place *own)
 {
     struct why why = {""};

@@ -251,6 +251,53 @@ static void on_pruned(struct scheduler *s, struct backup_run *run, const struct 
     backup_run_end(s, run);
 }
 
+/* ---- backups that disappear between two runs ---- */
+
+static bool is_newest_backup(const struct catalog *c, const char *target, const char *snapshot)
+{
+    const json_t *record;
+    for (struct catalog_cursor at = {0}; (record = catalog_next(c, SCHEDULE_KIND, &at));) {
+        struct schedule s = schedule_decode(record);
+        if (strcmp(s.target, target) == 0 && strcmp(s.backup, snapshot) == 0)
+            return true;
+    }
+    return false;
+}
+
+void scheduler_note_lost_backup(struct scheduler *s, const char *target, const char *snapshot,
+                                bool is_empty)
+{
+    /* The schedule may have replaced and pruned that backup during the test. */
+    if (!s->catalog || !is_newest_backup(s->catalog, target, snapshot))
+        return;
+
+    const json_t *stored;
+    struct schedule schedule;
+    for (struct catalog_cursor at = {0}; (stored = catalog_next(s->catalog, SCHEDULE_KIND, &at));) {
+        if (!schedule_read(stored, &schedule) || strcmp(schedule.target, target) != 0 ||
+            !*schedule.backup || !scheduler_running_name(s, &schedule))
+            continue;
+
+        struct why why;
+        struct schedule_key key = schedule_ref(&schedule).key;
+        bool is_lost = is_empty || strcmp(schedule.backup, snapshot) == 0;
+        why_set(&why,
+                "the backup of %s in %s is missing; the next attempt uploads it again; check the "
+                "target's storage",
+                schedule.backup, target);
+
+        /* The other backups may be gone too. Repeating one that exists copies nothing. */
+        schedule.finished = "";
+        if (is_lost) {
+            schedule.backup = "";
+            schedule.backup_s = 0;
+        }
+        schedule_save(s->catalog, key.text, &schedule);
+        if (is_lost && schedule_find(s->catalog, key.text, &schedule))
+            scheduler_note_failure(s, &schedule, true, &why);
+    }
+}
+
 /* ---- the run ---- */
 
 /* The status names a stall for as long as it lasts, unless it has another failure to report. */

@@ -124,6 +124,11 @@ json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule 
 /* Returns the name of the volume in the schedule's key, or NULL if the schedule does not run. */
 const char *scheduler_running_name(const struct scheduler *s, const struct schedule *schedule);
 
+/* Call it while the manager leads, if the target lacks the backup of this snapshot. With
+ * `is_empty`, the target has no backup at all. */
+void scheduler_note_lost_backup(struct scheduler *s, const char *target, const char *snapshot,
+                                bool is_empty);
+
 /* ---- for the runs ---- */
 
 void scheduler_wake(struct scheduler *s);

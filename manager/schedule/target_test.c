@@ -115,6 +115,8 @@ static json_t *list_places(const struct manager *m)
     for (unsigned i = 0; i < c.n; i++) {
         json_auto_t *pattern = NULL;
         if (c.newest[i].backup_s) {
+            /* Other volumes of a list may be in the trash, and lack the newest backup. */
+            c.newest[i].list = "";
             pattern = schedule_backup_pattern(&c.newest[i], 0, book_cluster(m->book));
             c.place[i].pattern = json_string_value(pattern);
             c.place[i].snapshot = c.newest[i].backup;
@@ -142,6 +144,32 @@ static struct backup_place place_of(const struct target_test *test)
     struct backup_place place = {0};
     fields_decode(status_place_fields, test->place, &place);
     return place;
+}
+
+/* Returns true if a standby has found the backup. This manager then looks at another place. */
+static bool is_seen_by_standby(const struct manager *m, const struct backup_place *place)
+{
+    const struct inventory_nodes *managers = &m->inventory->managers;
+    for (uint32_t i = 0; i < managers->n; i++) {
+        const struct daemon_status *s = &managers->at[i]->status;
+        for (size_t k = 0; managers->at[i]->up && !s->leads && k < s->n_tested; k++)
+            if (s->tested[k].has_backup &&
+                is_same_place(place, s->tested[k].target, s->tested[k].key_file))
+                return true;
+    }
+    return false;
+}
+
+/* The status must not count backups that were deleted, and the next run may be days away. */
+static void report_loss(struct target_tests *t, const struct target_test *test, const json_t *reply)
+{
+    struct backup_place place = place_of(test);
+    bool is_lost =
+        *test->snapshot && strcmp(json_text(reply, "newest_snapshot"), test->snapshot) < 0;
+    bool is_empty = !json_flag(reply, "exists") || json_flag(reply, "is_empty");
+
+    if (is_lost && manager_leads(t->manager) && !is_seen_by_standby(t->manager, &place))
+        scheduler_note_lost_backup(t->manager->scheduler, place.target, test->snapshot, is_empty);
 }
 
 /* `reply` is the command's output, and is NULL after an error. */
@@ -173,12 +201,13 @@ static void start(struct target_tests *t, struct target_test *test)
     json_auto_t *key_option = json_sprintf("--key-file=%s", place.key_file);
     struct why why;
 
-    /* For `writes`, the launcher only asks whether the directory could be written. */
+    /* For `writes`, the launcher only asks whether the directory could be written. The
+     * command itself reports a target that does not exist. */
     struct launch l = {.arguments = {"test", "--json"},
                        .target = place.target,
                        .key_file = *place.key_file ? place.key_file : NULL,
                        .writes = true,
-                       .may_create = !place.is_used};
+                       .may_create = true};
     const char **word = &l.arguments[2];
     if (l.key_file)
         *word++ = json_string_value(key_option);
@@ -222,9 +251,12 @@ static void finish(struct target_tests *t, struct target_test *test, enum child_
     else if (state == CHILD_FAILED || !reply)
         store_result(t, test, NULL, *error ? error : "qbd backup test has failed silently");
     else if (test->was_used && !json_flag(reply, "exists"))
-        store_result(t, test, NULL, "it finds no backups there, although a schedule has made some");
+        store_result(t, test, NULL, "the target has no backups, although a schedule has made some");
     else
         store_result(t, test, reply, "");
+
+    if (state == CHILD_SUCCEEDED && reply)
+        report_loss(t, test, reply);
 }
 
 /* A child on a file system that hangs cannot even be killed. Its place gets no second one. */

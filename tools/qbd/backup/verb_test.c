@@ -3,7 +3,8 @@
  * (manager/schedule/target_test.h). It only reads.
  *
  * Its result has `exists`, which is false before the first backup. It also has `key_id`, which
- * differs between two keys, and the `newest_snapshot` of the pattern, or null for each. */
+ * differs between two keys, and the `newest_snapshot` of the pattern, or null for each. If the
+ * pattern has no backup, `is_empty` says whether the target has none at all. */
 #include <stdlib.h>
 
 #include "tools/backup/known_targets.h"
@@ -25,7 +26,14 @@ static int find_newest(struct invocation *in, struct choice *c, json_t *result)
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++)
         if (b->is_chosen && backup_is_loaded(b))
             json_put_text(result, "newest_snapshot", b->manifest.snapshot);
-    return 0;
+    if (c->n_chosen > 0)
+        return 0;
+
+    struct backups all = {0};
+    int err = repo_list_backups(&c->repo, NULL, &all, &in->why);
+    json_put_flag(result, "is_empty", all.n == 0);
+    backups_clear(&all);
+    return err < 0 ? -1 : 0;
 }
 
 static int test(struct invocation *in, struct choice *c)

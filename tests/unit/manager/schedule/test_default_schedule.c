@@ -445,6 +445,40 @@ TEST(each_manager_tests_the_target_once_a_minute)
     expect_healthy();
 }
 
+static uint64_t back_up_two_volumes_daily(void)
+{
+    uint64_t web = create("web");
+    ask("PUT " VOLUME "/schedule {'every':'1d','keep':2,'target':'/b'}", db);
+    pass_s(5);
+    ask("PUT " VOLUME "/schedule {'every':'1d','keep':2,'target':'/b'}", web);
+    pass_s(70);
+    expect_summary("2 of 2 volumes have a backup from the last day");
+    return web;
+}
+
+TEST(the_backups_of_an_emptied_target_stop_counting_and_are_made_again)
+{
+    back_up_two_volumes_daily();
+    json_array_clear(bucket.backups);
+    pass_s(130);
+    expect_summary("0 of 2 volumes have a backup from the last day");
+
+    pass_s(16 * 60);
+    assert_int_equal(json_array_size(bucket.backups), 2);
+    expect_summary("2 of 2 volumes have a backup from the last day");
+    expect_healthy();
+}
+
+TEST(the_loss_of_the_newest_backup_concerns_only_its_volume)
+{
+    uint64_t web = back_up_two_volumes_daily();
+    json_array_remove(bucket.backups, 1);
+    pass_s(130);
+    expect_state(web, "missing");
+    expect_state(db, "recent");
+    expect_problem("schedule_failed", NULL, "Remove the cause");
+}
+
 TEST(a_test_that_hangs_is_a_problem_and_blocks_nothing)
 {
     bucket.hanging_verb = "test";
