@@ -226,7 +226,15 @@ def schedules_and_clusters(t, c, other):
     c.tool("schedule", "set", "db,wal", *settings)
     c.tool("schedule", "set", "--template", "gold", *settings)
     c.tool("volume", "set", "own", "schedule", "gold")
-    wait_until("the backups", lambda: all(s["last_backup"] for s in c.json("schedule", "list")))
+    c.tool("schedule", "set", "--template", "local", "--every", "1d", "--keep", 1)
+    c.tool("volume", "set", "db,wal", "schedule", "local")
+    lists = [s["volumes"] for s in c.json("schedule", "list") if s["name"] == "local"]
+    require(lists and all(names == ["db", "wal"] for names in lists), lists)
+
+    def have_backups():
+        return all(s["last_backup"] for s in c.json("schedule", "list") if s["target"])
+
+    wait_until("the backups", have_backups)
     c.tool("cluster", "set", "default-schedule", "gold", "--yes")
 
     say("the list of a schedule comes from one instant, although each volume has a newer backup")

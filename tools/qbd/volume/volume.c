@@ -233,6 +233,7 @@ static int set_property(struct invocation *in)
     const char *key = in->argument[1], *value = in->argument[2];
     if (strcmp(key, "schedule") == 0)
         return schedule_follow_template(in, in->argument[0], verb_name(in, value));
+    verb_name(in, in->argument[0]); /* Only a schedule can cover a list. */
 
     /* A property that cannot change is sent too, because the manager explains the alternative. */
     const struct property *p = property_find(key);
@@ -486,7 +487,7 @@ static const struct verb volume_verbs[] = {
     {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = {VERB_JSON, VERB_YES}},
     {"move", "NAME", "Move one replica to another disk", move_volume,
      .options = {VERB_FROM, VERB_TO, VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET}},
-    {"set", "NAME KEY VALUE", "Change a property of a volume", set_property,
+    {"set", "VOLUME KEY VALUE", "Change a property of a volume", set_property,
      .options = {VERB_JSON, VERB_YES}, .details = set_help},
     {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
      .options = {VERB_JSON},
