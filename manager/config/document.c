@@ -97,9 +97,13 @@ static void correct_properties(const struct managed_volume *v, json_t *all)
         json_put_text(all, "erasure", ERASURE_NAME);
     }
 
-    if (!label->disk_class[0] && v->record.spans_classes)
+    /* A volume from the time of a single class stays in that class. Without the member, another
+     * cluster would give it the default class. */
+    if (*classes_of_volume(v))
+        json_put_text(all, "class", classes_of_volume(v));
+    else if (v->record.spans_classes)
         json_put_text(all, "class", CLASS_ANY);
-    else if (!label->disk_class[0])
+    else
         json_object_del(all, "class");
 
     json_object_set_new(all, "clients",

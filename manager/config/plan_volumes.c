@@ -138,6 +138,20 @@ static bool has_hosts(struct manager *m, unsigned n_copies, const char *disk_cla
     return err != -ENODEV;
 }
 
+/* The settings change before the volumes, so the default class of the file counts. */
+static struct class_name class_of_new_volume(const struct planning *p)
+{
+    const char *wanted = json_text(json_object_get(p->state, "settings"), "default-class");
+    const char *present = settings_record_get(p->manager->term.catalog).default_class;
+    struct class_name name = {""};
+
+    if (strcmp(wanted, DEFAULT_CLASS_AUTO) != 0)
+        TEXT_SET(name.s, wanted);
+    else if (!*present || strcmp(present, wanted) == 0)
+        name = classes_default(p->manager);
+    return name;
+}
+
 /* `present` is NULL for a new volume. */
 static int check_hosts(struct planning *p, const struct place *at, json_t *present, json_t *changed)
 {
@@ -149,7 +163,9 @@ static int check_hosts(struct planning *p, const struct place *at, json_t *prese
     /* Without a number, a new volume gets as many copies as its class can have. */
     bool is_coded = json_object_get(changed, "erasure") || json_object_get(present, "erasure");
     uint64_t n_copies = is_coded ? ERASURE_MEMBERS : n_asked ? n_asked : max_u64(n_present, 1);
-    const char *name = class_of_volume(json_text_or(changed, "class", json_text(present, "class")));
+    struct class_name usual = present ? (struct class_name){""} : class_of_new_volume(p);
+    const char *name =
+        class_of_volume(json_text_or(changed, "class", json_text_or(present, "class", usual.s)));
 
     char layout[DISK_CLASS_BYTES + 8];
     snprintf(layout, sizeof layout, "%u %s", (unsigned)n_copies, name);

@@ -432,3 +432,23 @@ TEST(the_old_class_of_a_volume_stops_its_healing)
 }
 
 EACH_TEST(WITH(setup, rig_teardown));
+
+TEST(the_export_names_the_class_of_a_volume_from_the_time_of_a_single_class)
+{
+    create("old", "");
+    add_hard_disks();
+    ask("PATCH /v1/settings {'default-class':'hdd'}");
+
+    json_t *volumes = json_object_get(ask("GET /v1/config"), "volumes");
+    assert_string_equal(json_text(json_object_get(volumes, "old"), "class"), "nvme");
+}
+
+TEST(a_file_is_refused_whole_if_its_default_class_cannot_hold_a_new_volume)
+{
+    add_disk_of_class("h1", "hdd", HDD_BYTES);
+    pass_s(5);
+    expect_refusal("POST /v1/config {'version':1,'settings':{'default-class':'hdd'},"
+                   "'volumes':{'new':{'size_bytes':4096,'replicas':3}}}",
+                   "of the class hdd on each of 3 hosts");
+    assert_string_equal(json_text(ask("GET /v1/settings"), "default-class"), "auto");
+}
