@@ -52,6 +52,7 @@ const struct field volume_record_fields[] = {
     {FIELD_STRUCT_OF(reservation_fields, "reservation", volume_record, reservation)},
     {FIELD_STRUCT_OF(last_backup_fields, "last_backup", volume_record, last_backup)},
     {FIELD("restored_from", volume_record, restored_from)},
+    {FIELD("restored_s", volume_record, restored_s)},
     {FIELD("watched_rollback", volume_record, watched_rollback)},
     {FIELD_AS(FIELD_INT, "mirror_pause", volume_record, mirror_pause)},
     {FIELD("mirror_awaits_offer", volume_record, mirror_awaits_offer)},

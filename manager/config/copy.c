@@ -55,8 +55,13 @@ static json_t *select_user(json_t *record)
 
 static json_t *select_volume(json_t *record)
 {
-    static const char *const choices[] = {"locality",         "heal_on_any_class", "spans_classes",
-                                          "default_schedule", "restored_from",     NULL};
+    static const char *const choices[] = {"locality",
+                                          "heal_on_any_class",
+                                          "spans_classes",
+                                          "default_schedule",
+                                          "restored_from",
+                                          "restored_s",
+                                          NULL};
     return select_members(record, choices, true);
 }
 

@@ -291,10 +291,12 @@ json_t *config_export_with_identities(struct manager *m)
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         const char *origin = *v->record.restored_from ? v->record.restored_from : NULL;
+        json_int_t restored_s = (json_int_t)v->record.restored_s;
         if (is_described(v))
-            json_object_set_new(
-                identities, managed_name(v),
-                json_pack("{ss ss*}", "id", group_key(v->id).text, "restored_from", origin));
+            json_object_set_new(identities, managed_name(v),
+                                json_pack("{ss ss* so*}", "id", group_key(v->id).text,
+                                          "restored_from", origin, "restored_s",
+                                          restored_s ? json_integer(restored_s) : NULL));
     }
 
     json_object_set_new(document, "identities", identities);

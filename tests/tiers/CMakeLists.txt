@@ -118,6 +118,7 @@ set(rows
   "cluster/backup_intruder      nightly  -        -     20"
   "cluster/backup_places        nightly  -        -     20"
   "cluster/restore_choices      nightly  -        -     60"
+  "cluster/restore_outdated     nightly  -        -     30"
   "cluster/restore_cluster      full     nightly  -     25"
   "cluster/restore_cluster_s3   nightly  -        -     200"
   "cluster/restore_page         nightly  -        -     20"

@@ -330,8 +330,10 @@ static void reserve_name(struct alteration *a)
     const char *pending = v->record.new_name;
     struct volume_record record = v->record;
     record.new_name = a->name;
-    if (a->restored_from)
+    if (a->restored_from) {
         record.restored_from = a->restored_from;
+        record.restored_s = record_now_s(v->manager->reactor);
+    }
 
     bool is_for_clone = !user && !a->op.rq->is_of_job && clone_reserves_name(v->manager, a->name);
     if ((user && user != v) || is_for_clone)

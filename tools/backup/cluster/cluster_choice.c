@@ -78,18 +78,25 @@ static int find_candidates(const struct cluster_plan *p, struct candidates *all,
     return err;
 }
 
-static bool was_restored_from(const struct candidate *heir, const struct candidate *old)
+/* Returns the time since which `heir` has had a volume of `old`, or 0 if it has none. */
+static uint64_t restored_since_ms(const struct candidate *heir, const struct candidate *old)
 {
+    uint64_t since_ms = 0;
     const char *name;
     json_t *identity;
-    json_object_foreach(json_object_get(heir->state, "identities"), name, identity)
-        if (strncmp(json_text(identity, "restored_from"), id_of(old), strlen(id_of(old))) == 0)
-            return true;
-    return false;
+    json_object_foreach(json_object_get(heir->state, "identities"), name, identity) {
+        if (strncmp(json_text(identity, "restored_from"), id_of(old), strlen(id_of(old))) != 0)
+            continue;
+
+        /* The time has whole seconds, so the end of that second counts. */
+        uint64_t restored_s = min_u64(json_count(identity, "restored_s"), SEQUENCE_MAX / 1000);
+        since_ms = min_u64(since_ms ? since_ms : heir->first_ms, (restored_s + 1) * 1000);
+    }
+    return since_ms;
 }
 
-/* Returns true if another cluster was restored from this one, and has taken its place. If both have
- * written to the target at the same time, the restored one may be only a test. */
+/* Returns true if another cluster was restored from this one, and has taken its place. If this one
+ * has written to the target after that restore, the other may be a drill with outdated data. */
 static bool is_replaced(const struct cluster_plan *p, const struct candidates *all,
                         const struct candidate *old)
 {
@@ -99,7 +106,7 @@ static bool is_replaced(const struct cluster_plan *p, const struct candidates *a
             last_ms = max_u64(last_ms, b->sequence);
 
     for (const struct candidate *heir = all->at; heir < all->at + all->n; heir++)
-        if (heir->first_ms > last_ms && was_restored_from(heir, old))
+        if (restored_since_ms(heir, old) > last_ms)
             return true;
     return false;
 }

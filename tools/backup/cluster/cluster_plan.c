@@ -11,6 +11,7 @@
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
+#include "tools/backup/known_targets.h"
 
 bool backup_is_before(const struct backup *b, int64_t before_s)
 {
@@ -139,6 +140,74 @@ static void plan_volume(struct cluster_plan *p, struct planned_volume *v)
     if (!v->backup && v->state == PLANNED_PENDING)
         v->state = PLANNED_NO_BACKUP;
     find_in_cluster(p, v, identity);
+}
+
+/* ---- several targets ---- */
+
+static const char *target_of(const json_t *config, const char *name, const json_t *schedule)
+{
+    bool has_template = !schedule || json_flag(schedule, "template");
+    const json_t *template = json_object_get(json_object_get(config, "templates"), name);
+    return json_text(has_template ? template : schedule, "target");
+}
+
+static void add_target(json_t *targets_of, const char *volume, const char *target)
+{
+    if (!json_object_get(targets_of, volume))
+        json_object_set_new(targets_of, volume, json_object());
+    if (*target)
+        json_object_set_new(json_object_get(targets_of, volume), target, json_null());
+}
+
+/* Maps each volume with a schedule to an object whose keys are the targets of its schedules. */
+static json_t *list_targets(const json_t *config)
+{
+    json_t *volumes = json_object_get(config, "volumes"), *targets_of = json_object();
+    json_t *entry, *schedule;
+    const char *volume, *name;
+
+    json_object_foreach(volumes, volume, entry) {
+        json_object_foreach(json_object_get(entry, "schedules"), name, schedule) {
+            const json_t *list = json_object_get(schedule, "volumes");
+            add_target(targets_of, volume, target_of(config, name, schedule));
+            for (size_t i = 0; i < json_array_size(list); i++)
+                add_target(targets_of, json_text_at(list, i), target_of(config, name, schedule));
+        }
+    }
+
+    name = json_text(json_object_get(config, "settings"), "default-schedule");
+    json_object_foreach(volumes, volume, entry)
+        if (!json_object_get(targets_of, volume) &&
+            !json_is_false(json_object_get(entry, "default_schedule")))
+            add_target(targets_of, volume, target_of(config, name, NULL));
+    return targets_of;
+}
+
+/* A volume whose schedule has got another target leaves its old backups here. They must not pass
+ * for its newest ones. If no schedule names this target, it may be a copy of any of theirs. */
+static void refuse_left_backups(struct cluster_plan *p)
+{
+    json_auto_t *targets_of = list_targets(json_object_get(p->state, "config")),
+                *all = json_object();
+    const char *here = p->repo->target->name, *name;
+    json_t *targets;
+    json_object_foreach(targets_of, name, targets)
+        json_object_update(all, targets);
+
+    json_t *is_named = known_targets_find(all, here);
+    for (struct planned_volume *v = p->volume; is_named && v < p->volume + p->n; v++) {
+        targets = json_object_get(targets_of, v->name);
+        if (v->state != PLANNED_PENDING || json_object_size(targets) == 0 ||
+            known_targets_find(targets, here))
+            continue;
+
+        v->state = PLANNED_FAILED;
+        v->error = json_sprintf("its schedule writes to %s, so its backup of %s in this target may "
+                                "be outdated; repeat the restore with that target, or restore this "
+                                "backup with --latest",
+                                json_object_iter_key(json_object_iter(targets)),
+                                v->backup->manifest.created_at);
+    }
 }
 
 /* ---- lists ---- */
@@ -289,6 +358,7 @@ void cluster_plan_choose_backups(struct cluster_plan *p)
         plan_volume(p, &p->volume[p->n++]);
     }
 
+    refuse_left_backups(p);
     for (size_t i = 0; i < p->n; i++)
         align_schedules(p, &p->volume[i]);
     for (size_t i = 0; i < p->n; i++)

@@ -6,6 +6,24 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/volume_list.h"
 
+/* qbd config apply creates a lost volume empty, and its schedule makes a backup at once. That must
+ * not hide the data of the lost volume. */
+static int check_successor(struct invocation *in, const struct choice *c,
+                           const struct backup *latest)
+{
+    const struct backup *former = NULL;
+    for (const struct backup *b = c->list.backup; b < latest; b++)
+        if (b->is_chosen && b->manifest.data_bytes > 0 && !tag_equal(&b->lineage, &latest->lineage))
+            former = b;
+
+    if (!former || !backup_is_loaded(latest) || latest->manifest.data_bytes > 0)
+        return 0;
+    return why_set(&in->why,
+                   "the newest backup %s is empty, and %s is of an earlier volume with that name; "
+                   "name one of them instead of --latest; nothing was restored",
+                   backup_label(latest).s, backup_label(former).s);
+}
+
 /* A volume that was deleted and created again has the backups of both under its name. A manifest
  * that cannot be read is returned too, because an older backup must not pass for the newest. */
 static const struct backup *find_latest(struct invocation *in, const struct choice *c)
@@ -37,7 +55,7 @@ static const struct backup *find_latest(struct invocation *in, const struct choi
                 in->option[VERB_BEFORE]);
     else if (!latest)
         choice_fail_empty(in, c);
-    return latest;
+    return latest && check_successor(in, c, latest) == 0 ? latest : NULL;
 }
 
 static const struct backup *find_restorable(struct invocation *in, const struct choice *c)
@@ -127,7 +145,7 @@ static int choose_latest_instant(struct invocation *in, struct choice *c, struct
         if (b->is_chosen && backup_is_before(b, backup_before_option(in)) &&
             all_have_instant(c, list, &b->id)) {
             TEXT_SET(list->snapshot, HEX(b->id).s);
-            return 0;
+            return check_successor(in, c, b);
         }
     }
     return why_set(&in->why,
