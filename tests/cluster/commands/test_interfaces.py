@@ -331,8 +331,8 @@ def use_credentials(t, call, a):
     own = csr("-key", f"{a.dir}/tls/client-key.pem")
     call("POST", "/v1/certificate", {"csr": own, "reconnect": True, "addresses": [a.address]})
     call("POST", "/v1/certificate", {"csr": csr(), "operator_key": "new"})
-    for _ in range(2):  # The second time replaces the host's key.
-        body = {"role": "storage", "name": "new", "uses": 1, "only_new": True}
+    for is_first in True, False:  # The second time replaces the host's key.
+        body = {"role": "storage", "name": "new", "uses": 1, "only_new": is_first}
         token = call("POST", "/v1/tokens", body)["token"]
         secret = base64.urlsafe_b64decode(token[5:])[56:72].hex()  # See base/api/join_token.c.
         body = {"secret": secret, "host": "new", "role": "storage", "csr": csr()}
