@@ -7,11 +7,68 @@
 #include "manager/control/control.h"
 #include "manager/history/events.h"
 
+/* Up to this amount of data, a claim with one replica joins its pod at once. */
+#define SMALL_CLAIM_BYTES (UINT64_C(256) << 20)
 #define COUNTED_POLLS_MAX 2u /* Of the time between two ticks. */
 
 bool user_wants_locality(const struct managed_volume *v)
 {
     return v->record.locality;
+}
+
+/* Returns the emptiest disk of the host that can take the only replica of a group, or NULL. */
+static const struct inventory_node *
+find_local_disk(struct managed_group *g, const struct inventory_node *from, const char *host)
+{
+    const struct inventory_nodes *disks = &g->manager->inventory->disks;
+    const struct inventory_node *best = NULL;
+    struct moves_state s;
+    moves_collect_state(g->manager, &s);
+    struct plan_group *planned = moves_find_group(&s, g->id);
+
+    for (uint32_t i = 0; planned && i < disks->n; i++) {
+        const struct inventory_node *to = disks->at[i];
+        if (strcmp(to->node.host, host) != 0 ||
+            (best && health_disk_fill_percent(best) <= health_disk_fill_percent(to)))
+            continue;
+
+        struct plan_group moved = *planned;
+        moved.has_move = true;
+        moved.move_from = from->index;
+        moved.move_to = i;
+        best = plan_check_move(&s.input, &moved) ? best : to;
+    }
+
+    moves_free_state(&s);
+    return best;
+}
+
+/* Kubernetes creates a claim's volume before it says where the pod runs. With one replica on
+ * another node, the pod would depend on two nodes. The move is requested like that of an operator,
+ * so it takes all parts, and waits for no other work. */
+static void bring_claim_to_pod(struct managed_volume *v)
+{
+    const struct inventory_group *lead = group_reports(&v->first);
+    const struct membership *m = &v->first.membership;
+    struct inventory_space space = inventory_volume_space(v->manager->inventory, lead);
+    bool is_small_claim = (m->label.flags & LABEL_CSI) && m->label.n_replicas <= 1 &&
+                          m->n_voters == 1 &&
+                          space.used_bytes + space.snapshot_bytes <= SMALL_CLAIM_BYTES;
+    if (!is_small_claim || v->record.move.exists)
+        return;
+
+    const struct inventory_node *from = inventory_find_node(v->manager->inventory, &m->voter[0]);
+    bool is_elsewhere = from && strcmp(from->node.host, v->user.host.s) != 0;
+    const struct inventory_node *to =
+        is_elsewhere ? find_local_disk(&v->first, from, v->user.host.s) : NULL;
+    if (!to)
+        return;
+
+    struct volume_record record = v->record;
+    record.move = (struct requested_move){true, from->node.identity, to->node.identity};
+    record.disks_at_move = v->manager->inventory->disks.n;
+    if (managed_update_record(v, &record) == 0)
+        moves_wake(v->manager);
 }
 
 /* Updates which host uses the volume, for how long it has done so, and whether a copy should
@@ -30,6 +87,8 @@ static void watch_volume(struct managed_volume *v, json_t *running_hosts, uint64
                                  : json_object_get(running_hosts, u->host.s) != NULL;
     if (has_changed)
         *u = (struct volume_user){.host = host.s[0] ? host : u->host};
+    if (is_present && !u->is_present && user_wants_locality(v))
+        bring_claim_to_pod(v);
     u->lasted_ns += is_present && u->is_present ? elapsed_ns : 0;
     u->is_present = is_present;
 

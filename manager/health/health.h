@@ -204,6 +204,8 @@ struct stop_verdict {
     /* The volumes that would have no majority. The names live as long as the input. */
     uint64_t n_volumes;
     const char *volume[PROBLEM_VOLUMES_NAMED];
+    uint64_t n_single;     /* Those among them that are meant to have one replica. */
+    bool is_ok_for_others; /* Nothing else forbids the stop. */
 };
 /* Says whether every volume and the catalog keep a majority without this host and those under
  * maintenance, and no other host is restarting. The host's clients do not affect `ok`, because they

@@ -205,6 +205,7 @@ static struct loss find_loss(const struct health_input *in, struct stop_verdict 
         if (v->n_volumes < PROBLEM_VOLUMES_NAMED)
             v->volume[v->n_volumes] = g->membership.label.name;
         v->n_volumes++;
+        v->n_single += part->membership.n_voters == 1 && g->membership.label.n_replicas <= 1;
     }
     return loss;
 }
@@ -250,6 +251,9 @@ struct stop_verdict health_judge_stop(const struct health_input *in, const char 
     if (*v.message.s)
         return v;
 
+    v.is_ok_for_others =
+        v.n_volumes == v.n_single && !loss.has_catalog && !*find_host_obstacle(in, host).s;
+
     bool loses_majority = v.n_volumes > 0 || loss.has_catalog;
     v.message = loses_majority ? describe_refusal(&v, loss) : find_host_obstacle(in, host);
     v.ok = !*v.message.s;
@@ -260,10 +264,13 @@ struct stop_verdict health_judge_stop(const struct health_input *in, const char 
 
 json_t *health_ok_to_stop(const struct health_input *in, const char *host)
 {
-    static const struct field fields[] = {{FIELD("host", stop_verdict, host)},
-                                          {FIELD("ok", stop_verdict, ok)},
-                                          {FIELD("volume_count", stop_verdict, n_volumes)},
-                                          {0}};
+    static const struct field fields[] = {
+        {FIELD("host", stop_verdict, host)},
+        {FIELD("ok", stop_verdict, ok)},
+        {FIELD("volume_count", stop_verdict, n_volumes)},
+        {FIELD("single_replica_count", stop_verdict, n_single)},
+        {FIELD("ok_without_single_replicas", stop_verdict, is_ok_for_others)},
+        {0}};
     struct stop_verdict v = health_judge_stop(in, host);
     json_t *o = fields_encode(fields, &v), *names = json_array();
 

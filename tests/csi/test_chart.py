@@ -73,6 +73,8 @@ SMALLEST = REQUIRED | {
 IN_PODS = {"image": REQUIRED["image"]}
 WITH_CLIENTS = {key: CHANGED[key] for key in ("image", "imagePullSecrets", "node")} | {
     "storage": {"labeledNodesOnly": True, "capacity": "500G", "options": ["--class=ssd"]}
+    | {"env": [{"name": "https_proxy", "value": "http://192.0.2.1"}]},
+    "podAnnotations": {"example.com/team": "storage"},
 }
 
 # Wrong values, and a word of the message for each.
@@ -80,6 +82,7 @@ MISTAKES = [
     ({"managers": MANAGERS}, "Set image"),
     ({"image": "a", "storage": {"capacity": "5Gi"}}, "capacity"),
     (REQUIRED | {"managers": ["192.0.2.11"]}, "managers"),
+    (REQUIRED | {"monitoring": {"enabled": True}}, "outside cluster"),
     (REQUIRED | {"storageclass": {}}, "storageclass"),
     (REQUIRED | {"storageClass": {"parameters": {"replicas": 4}}}, "replicas"),
     (REQUIRED | {"storageClass": {"parameters": {"erasure": "4+2"}}}, "erasure"),
@@ -106,6 +109,11 @@ def lint_and_render(t):
     quotas = [obj for obj in on_gke if obj["kind"] == "ResourceQuota"]
     require(quotas, "GKE would refuse the priority classes of the pods")
     objects += quotas
+
+    plain = ["helm", "template", kube.CHART, values_option(t, IN_PODS)]
+    require("installedApis" in run(plain).stdout, "the snapshots are dropped silently")
+    listed = run([*plain, f"--set=installedApis={{{SNAPSHOT_API}}}"]).stdout
+    require(listed == run([*plain, f"--api-versions={SNAPSHOT_API}"]).stdout, "they differ")
     for values, word in MISTAKES:
         r = run(["helm", "template", kube.CHART, values_option(t, values)], check=False)
         require(r.returncode and word in r.stderr, f"expected '{word}' for {values}: {r.stderr}")

@@ -5,8 +5,10 @@
 A verifying writer runs through all steps. The commands come from the guide.
 """
 import base64
+import base64
 import contextlib
 import glob
+import http.client
 import json
 import os
 import shutil
@@ -18,7 +20,7 @@ import time
 import namespace_nodes
 from csitest import CallError, mount
 from guide_steps import blocks, replace
-from namespace_nodes import NEXT_IMAGE
+from namespace_nodes import NEXT_IMAGE, has_condition
 from pods_rig import GUIDE_IMAGE, PODS, SECRETS, Rig
 from qbdtest import MIB, main, require, run, say, verify
 
@@ -80,6 +82,48 @@ def web_page(rig):
     forwarder = rig.test.popen(["bash", "-c", command], env=environment)
     rig.wait("the page answers", get_page, 60)
     os.killpg(forwarder.pid, signal.SIGTERM)
+
+
+def monitoring(rig):
+    """The test scrapes as the ServiceMonitor says, because it has no Prometheus Operator."""
+    for kind in "ServiceMonitor", "PrometheusRule":
+        names = {"kind": kind, "plural": f"{kind.lower()}s"}
+        schema = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+        version = {"name": "v1", "served": True, "storage": True}
+        spec = {"group": "monitoring.coreos.com", "scope": "Namespaced", "names": names}
+        spec["versions"] = [version | {"schema": {"openAPIV3Schema": schema}}]
+        definition = {"metadata": {"name": f"{names['plural']}.{spec['group']}"}, "spec": spec}
+        rig.k.expect("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+    rig.sh("kubectl wait --for condition=established crd --all")
+
+    old = rig.uids()
+    rig.sh(blocks("Monitor the cluster")[0])
+    rig.wait_healthy(gone=old)
+
+    def fetch(kind, *options):
+        return json.loads(rig.sh(f"kubectl -n qbd get {kind} -o json {' '.join(options)}").stdout)
+
+    (endpoint,) = fetch("servicemonitor/qbd")["spec"]["endpoints"]
+    require("QbdError" in json.dumps(fetch("prometheusrule/qbd")["spec"]["groups"]), "no rules")
+
+    def value_of(reference):
+        secret = rig.k.call("GET", f"{SECRETS}/{reference['name']}")[1]
+        return base64.b64decode(secret.get("data", {}).get(reference["key"], "")).decode()
+
+    def targets():
+        selector = ",".join(map("=".join, fetch("service/qbd-metrics")["spec"]["selector"].items()))
+        return [pod["status"]["podIP"] for pod in fetch("pods", "-l", selector)["items"]]
+
+    token = rig.wait("a token", lambda: value_of(endpoint["authorization"]["credentials"]))
+    rig.wait("each manager is a target", lambda: len(targets()) == 3)
+    context = ssl.create_default_context(cadata=value_of(endpoint["tlsConfig"]["ca"]["secret"]))
+    for address in targets():
+        name = endpoint["tlsConfig"]["serverName"]
+        client = http.client.HTTPConnection(address, 7400)
+        client.connect()
+        client.sock = context.wrap_socket(client.sock, server_hostname=name)
+        client.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"})
+        require(b"qbd_health" in client.getresponse().read(), f"{address} has no metrics")
 
 
 def dead_daemon(rig):
@@ -194,13 +238,16 @@ def drain_and_reboot(rig):
     _, second, third = rig.nodes
     drain, uncordon, _ = (text.replace("node-2", third.name) for text in blocks("Reboot a node"))
 
-    # A volume needs one host, so no node may be drained.
+    # A volume with one replica blocks the drain of its own node, and of no other.
     rig.qbd("volume create single 8M --replicas 1")
-    wait_for_budget(rig, 0, "single would have no majority")
-    blocked = rig.sh(f"{drain.strip()} --timeout 3s", check=False)
+    (holder,) = rig.wait("a node has a hold", lambda: list(rig.pods("hold")))
+    rig.wait("the hold runs", lambda: has_condition(rig.pods("hold")[holder], "Ready"))
+    wait_for_budget(rig, 1, "may stop")
+    blocked = rig.sh(f"{drain.strip().replace(third.name, holder)} --timeout 3s", check=False)
     require("disruption budget" in blocked.stderr, f"the drain is not blocked: {blocked}")
-    rig.sh(uncordon)
+    rig.sh(uncordon.replace(third.name, holder))
     rig.qbd("volume delete single --now --yes")
+    rig.wait("the hold has ended", lambda: not rig.pods("hold"))
 
     wait_for_budget(rig, 1, "may stop")
     rig.sh(drain)
@@ -331,6 +378,7 @@ def deleted_namespace(rig):
 STEPS = [
     installation,
     web_page,
+    monitoring,
     dead_daemon,
     upgrade,
     upgrade_to_another_directory,

@@ -194,7 +194,7 @@ def rights_of_storage_node(rig):
     refused("POST", PODS, new_guard(volumes=[{"name": "a", "hostPath": {"path": "/"}}]), "volume")
     refused("DELETE", f"{PODS}/{rig.pod_name(other)}", None, "own node")
     plugin = f"{PODS}/{rig.pod_name(own, 'node')}"
-    refused("PATCH", plugin, {"metadata": {"labels": {"a": "b"}}}, "only its guard")
+    refused("PATCH", plugin, {"metadata": {"labels": {"a": "b"}}}, "its guard and its hold")
 
 
 def deleted_login_gets_a_new_password(rig):

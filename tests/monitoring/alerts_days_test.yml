@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Unit tests of the alert rules that span weeks. Evaluating them every minute would take too long.
-rule_files: [../../tools/packaging/monitoring/alerts.yml]
+rule_files: [../../tools/packaging/helm/qbd-csi/files/alerts.yml]
 evaluation_interval: 1d
 
 tests:

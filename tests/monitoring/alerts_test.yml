@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Unit tests of the alert rules, for `promtool test rules`. Each test has series for which its rule
 # must fire and series for which it must not.
-rule_files: [../../tools/packaging/monitoring/alerts.yml]
+rule_files: [../../tools/packaging/helm/qbd-csi/files/alerts.yml]
 evaluation_interval: 1m
 
 tests:

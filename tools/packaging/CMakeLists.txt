@@ -22,7 +22,7 @@ foreach(name attach@ devices drives encrypted manager@ nbdserver@ renew replica@
     file(WRITE [[${CMAKE_CURRENT_BINARY_DIR}/${unit}]] \"\${text}\")")
   install(FILES ${CMAKE_CURRENT_BINARY_DIR}/${unit} DESTINATION lib/systemd/system)
 endforeach()
-install(FILES monitoring/alerts.yml monitoring/dashboard.json
+install(FILES helm/qbd-csi/files/alerts.yml monitoring/dashboard.json
   DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd/monitoring)
 install(FILES ansible/qbd.yml DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd/ansible)
 install(FILES systemd/sysctl.conf DESTINATION lib/sysctl.d RENAME 10-qbd.conf)

@@ -67,6 +67,21 @@ TEST(a_replica_follows_a_lasting_attachment)
     assert_int_equal(read_copy("d1", "db", 0, SIM_MIB), 0);
 }
 
+TEST(a_new_claim_with_one_replica_joins_its_pod_at_once)
+{
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'one','size_bytes':1048576,'replicas':1}"));
+    ask("PATCH " DB " {'csi':true}", id);
+
+    for (const char *const *host = (const char *const[]){"h1", "h2", NULL}; *host; host++) {
+        ask("POST " DB "/attachment {'host':'%s','force':true}", id, *host);
+        pass_s(MOVE_S);
+        json_t *verdict = ask("GET /v1/hosts/%s/ok-to-stop", *host);
+        assert_int_equal(json_count(verdict, "single_replica_count"), 1);
+        assert_false(json_flag(verdict, "ok"));
+        assert_true(json_flag(verdict, "ok_without_single_replicas"));
+    }
+}
+
 TEST(a_writer_on_the_unix_socket_is_a_user_and_a_reader_is_not)
 {
     move_away();

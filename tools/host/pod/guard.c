@@ -3,12 +3,18 @@
  *
  * A drain ignores DaemonSets, so each storage node also has a guard pod. One PodDisruptionBudget
  * covers all guards and storage pods, and allows at most one of them to be missing. Kubernetes
- * counts evictions atomically, so two drains at the same time cannot both succeed. */
+ * counts evictions atomically, so two drains at the same time cannot both succeed.
+ *
+ * A volume with one replica concerns only its own node, which gets a hold that no drain can evict.
+ */
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "tools/host/pod/pod_internal.h"
 
 #define BUDGET_PATH "/apis/policy/v1/namespaces/%s/poddisruptionbudgets/qbd-guard"
+#define HOLDS_PATH "/apis/policy/v1/namespaces/%s/poddisruptionbudgets/qbd-hold"
+#define MANAGER_LABEL "csi.qbd/manager"
 #define PODS_PER_NODE 2
 #define FORBIDS_ALL INT32_MAX /* As the budget's minAvailable. */
 /* Some tools cordon a node only after they have evicted its pods. */
@@ -34,6 +40,13 @@ static int is_drained(struct pod *p, struct why *why)
     return p->guard_seen_ms > 0 && clock_now_ms() < p->guard_seen_ms + CORDON_WAIT_MS;
 }
 
+/* kubelet does not start such a pod again, for example after a shutdown of the node. */
+static bool has_ended(json_t *pod)
+{
+    const char *phase = kube_text(pod, "status.phase");
+    return strcmp(phase, "Failed") == 0 || strcmp(phase, "Succeeded") == 0;
+}
+
 static int delete_guard(struct pod *p, const char *path, struct why *why)
 {
     p->guard_seen_ms = 0;
@@ -41,7 +54,22 @@ static int delete_guard(struct pod *p, const char *path, struct why *why)
     return reply ? 0 : -1;
 }
 
-int guard_keep(struct pod *p, struct why *why)
+/* The Service for the metrics selects the guards with this label. */
+static int label_guard(struct pod *p, const struct host *h, json_t *guard, const char *path,
+                       struct why *why)
+{
+    /* A promotion changes the role while this process runs. */
+    bool has_manager = access(host_path(h, "nodes/%s-manager", h->name).s, F_OK) == 0;
+    const char *value = has_manager ? "true" : "false";
+    if (json_text_is(kube_member(guard, "metadata.labels"), MANAGER_LABEL, value))
+        return 0;
+
+    json_t *patch = json_pack("{s{s{ss}}}", "metadata", "labels", MANAGER_LABEL, value);
+    json_auto_t *reply = kube_call(&p->kube, "PATCH", patch, why, "%s", path);
+    return reply ? 0 : -1;
+}
+
+int guard_keep(struct pod *p, const struct host *h, struct why *why)
 {
     char name[KUBE_NAME_BYTES], path[PATH_MAX];
     snprintf(name, sizeof name, "qbd-guard-%s", pod_short_name(p->node).s);
@@ -53,9 +81,7 @@ int guard_keep(struct pod *p, struct why *why)
     if (kube_is_terminating(guard))
         return 0;
 
-    /* kubelet does not start such a pod again, for example after a shutdown of the node. */
-    const char *phase = kube_text(guard, "status.phase");
-    if (strcmp(phase, "Failed") == 0 || strcmp(phase, "Succeeded") == 0)
+    if (has_ended(guard))
         return delete_guard(p, path, why);
 
     if (guard) {
@@ -63,7 +89,7 @@ int guard_keep(struct pod *p, struct why *why)
 
         /* A rollback does not replace this pod, so the guard may still have the broken image. */
         if (p->has_applied_guard && kube_is_ready(guard))
-            return 0;
+            return label_guard(p, h, guard, path, why);
     } else {
         /* An evicted guard must stay away, because its absence blocks the drains of other nodes. */
         int drained = is_drained(p, why);
@@ -78,6 +104,38 @@ int guard_keep(struct pod *p, struct why *why)
         return delete_guard(p, path, why);
 
     p->has_applied_guard |= applied != NULL;
+    return applied ? 0 : -1;
+}
+
+int guard_keep_hold(struct pod *p, const struct host *h, struct why *why)
+{
+    char name[KUBE_NAME_BYTES], path[PATH_MAX];
+    snprintf(path, sizeof path, "/v1/hosts/%s/ok-to-stop?poll=false", h->name);
+    json_auto_t *verdict = host_call(h, "GET", path, NULL, why);
+    bool is_needed = json_count(verdict, "single_replica_count") > 0;
+    if (!verdict)
+        return -1;
+
+    snprintf(name, sizeof name, "qbd-hold-%s", pod_short_name(p->node).s);
+    snprintf(path, sizeof path, POD_PATH, p->kube.namespace, name);
+    json_auto_t *hold = kube_call(&p->kube, "GET", NULL, why, "%s", path);
+    if (!hold && p->kube.status != KUBE_NOT_FOUND)
+        return -1;
+    if (kube_is_terminating(hold) || (is_needed ? kube_is_ready(hold) : !hold))
+        return 0;
+
+    if (hold && (!is_needed || has_ended(hold))) {
+        json_auto_t *reply = kube_call(&p->kube, "DELETE", NULL, why, "%s", path);
+        return reply ? 0 : -1;
+    }
+
+    /* An administrator deletes the hold of a cordoned node to drain it all the same. */
+    json_auto_t *node = kube_call(&p->kube, "GET", NULL, why, NODE_PATH, p->node);
+    if (!node || json_is_true(kube_member(node, "spec.unschedulable")))
+        return node ? 0 : -1;
+
+    json_t *values = json_pack("{ss ss}", "NAME", name, "NODE", p->node);
+    json_auto_t *applied = pod_apply_template(p, "hold.yaml", values, path, why);
     return applied ? 0 : -1;
 }
 
@@ -119,8 +177,8 @@ static int check_managers(json_t *hosts, struct why *why)
                         "promote on their successors");
 }
 
-/* Fails if a storage host that runs must not stop. */
-static int check_hosts(const struct host *h, struct why *why)
+/* Fails if a storage host that runs must not stop, unless one of the holds says that. */
+static int check_hosts(const struct host *h, uint64_t n_holds, struct why *why)
 {
     json_auto_t *hosts = host_call(h, "GET", "/v1/hosts", NULL, why);
     if (!hosts)
@@ -142,7 +200,10 @@ static int check_hosts(const struct host *h, struct why *why)
         json_auto_t *verdict = host_call(h, "GET", path, NULL, why);
         if (!verdict)
             return -1;
-        if (!json_flag(verdict, "ok"))
+        if (json_flag(verdict, "ok_without_single_replicas") && !json_flag(verdict, "ok") &&
+            n_holds > 0)
+            n_holds--;
+        else if (!json_flag(verdict, "ok"))
             return why_set(why, "%s", json_text(verdict, "message"));
     }
     return check_managers(hosts, why);
@@ -169,10 +230,13 @@ int guard_update_budget(struct pod *p, const struct host *h, struct why *why)
     if (!set)
         return -1;
 
+    json_auto_t *holds = kube_call(&p->kube, "GET", NULL, why, HOLDS_PATH, namespace);
+    uint64_t n_holds = json_count(json_object_get(holds, "status"), "currentHealthy");
+
     struct why obstacle;
     int64_t n_pods =
         PODS_PER_NODE * json_integer_value(kube_member(set, "status.desiredNumberScheduled"));
-    if (check_hosts(h, &obstacle) < 0 || check_pods(budget, n_pods, &obstacle) < 0)
+    if (check_hosts(h, n_holds, &obstacle) < 0 || check_pods(budget, n_pods, &obstacle) < 0)
         return set_budget(p, budget, FORBIDS_ALL, obstacle.text, why);
     return set_budget(p, budget, n_pods - 1, "one storage node may stop if all pods are ready",
                       why);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Publishes the Secret with which the driver logs in (docs/internals/pods.md#secrets). */
+/* Publishes the Secrets with which the driver and Prometheus log in
+ * (docs/internals/pods.md#secrets). */
 #include <stdlib.h>
 
 #include "base/rpc/principal.h"
@@ -10,6 +11,7 @@
 #include "tools/lib/admin/api_client.h"
 
 #define DRIVER_USER "kubernetes-csi"
+#define METRICS_TOKEN "kubernetes-metrics"
 #define VERIFY_MS 60000u /* A check of the password costs the leader a hash. */
 
 /* Adds a word to the list that is the member `key` of `entries`. */
@@ -122,4 +124,39 @@ int pod_publish_login(struct pod *p, const struct host *h, struct why *why)
                                           json_pack("{ss}", "password", password), why)
                               : add_user(h, password, &(bool){0}, why);
     return reply ? 0 : -1;
+}
+
+/* Like the password, a revoked token is replaced. A lost Secret takes its token with it. */
+int pod_publish_metrics_token(struct pod *p, const struct host *h, struct why *why)
+{
+    json_auto_t *tokens = host_call(h, "GET", "/v1/tokens", NULL, why);
+    const char *id = json_text(find_by(tokens, "name", METRICS_TOKEN), "id");
+    bool is_wanted = getenv("QBD_MONITORING");
+    if (!tokens || (!is_wanted && !*id))
+        return tokens ? 0 : -1;
+
+    json_auto_t *present = pod_read_secret(p, METRICS_SECRET, why);
+    if (!present)
+        return -1;
+
+    /* The next round creates the successor. */
+    if (*id && (!is_wanted || !json_text_is(present, "id", id))) {
+        char path[2 * NAME_MAX_BYTES];
+        snprintf(path, sizeof path, "/v1/tokens/%s", id);
+        json_auto_t *reply = host_call(h, "DELETE", path, NULL, why);
+        return reply ? 0 : -1;
+    }
+
+    json_auto_t *token =
+        *id ? json_incref(present)
+            : host_call(h, "POST", "/v1/tokens",
+                        json_pack("{ss ss}", "role", "viewer", "name", METRICS_TOKEN), why);
+    char *authority = token ? pki_read(host_path(h, "tls").s, "ca-cert", why) : NULL;
+    if (!authority)
+        return -1;
+
+    json_auto_t *entries = json_pack("{ss ss ss}", "ca-cert.pem", authority, "id",
+                                     json_text(token, "id"), "token", json_text(token, "token"));
+    pki_text_free(authority);
+    return pod_write_secret(p, METRICS_SECRET, entries, present, why);
 }

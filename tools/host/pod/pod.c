@@ -34,7 +34,7 @@ static int record_leader(struct pod *p, json_t *map, const char *manager, struct
 
 int pod_maintain(struct pod *p, const struct host *h, struct why *why)
 {
-    bool has_failed = guard_keep(p, why) < 0;
+    bool has_failed = guard_keep(p, h, why) < 0;
 
     /* If the ConfigMap was lost, this reports the running cluster again. */
     char cluster[37];
@@ -50,12 +50,15 @@ int pod_maintain(struct pod *p, const struct host *h, struct why *why)
     snprintf(own_manager, sizeof own_manager, "%s-manager", h->name);
     json_auto_t *catalog = host_call(h, "GET", "/v1/catalog", NULL, &(struct why){0});
     const char *leader = json_text(catalog, "leader");
+    if (leader[0])
+        has_failed |= guard_keep_hold(p, h, why) < 0;
 
     if (strcmp(leader, own_manager) == 0) {
         has_failed |= record_leader(p, map, leader, why) < 0;
         has_failed |= guard_update_budget(p, h, why) < 0;
         has_failed |= pod_publish_tokens(p, h, why) < 0;
         has_failed |= pod_publish_login(p, h, why) < 0;
+        has_failed |= pod_publish_metrics_token(p, h, why) < 0;
         return has_failed ? -1 : 0;
     }
 

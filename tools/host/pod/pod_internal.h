@@ -15,6 +15,7 @@
 #define CLIENT_DAEMON_SET "qbd-client"
 #define CLUSTER_MAP "qbd-cluster"
 #define LOGIN_SECRET "qbd-login"
+#define METRICS_SECRET "qbd-metrics"
 #define STORAGE_TOKEN_SECRET "qbd-storage-token"
 #define CLIENT_TOKEN_SECRET "qbd-client-token"
 
@@ -65,6 +66,7 @@ enum agreement agreement_seek(struct pod *p, const char *report, json_t **ret_ma
  */
 MUST_USE int pod_publish_tokens(struct pod *p, const struct host *h, struct why *why);
 MUST_USE int pod_publish_login(struct pod *p, const struct host *h, struct why *why);
+MUST_USE int pod_publish_metrics_token(struct pod *p, const struct host *h, struct why *why);
 
 /* ---- node_checks.c ---- */
 
@@ -82,7 +84,9 @@ MUST_USE int pod_take_zone(struct pod *p, struct host *h, struct why *why);
 /* ---- guard.c ---- */
 
 /* Creates the guard of this node if it is missing, unless a drain has evicted it. */
-MUST_USE int guard_keep(struct pod *p, struct why *why);
+MUST_USE int guard_keep(struct pod *p, const struct host *h, struct why *why);
+/* Keeps a hold on this node while it has the only replica of a volume. */
+MUST_USE int guard_keep_hold(struct pod *p, const struct host *h, struct why *why);
 /* Allows the eviction of one guard if any storage host may stop, and forbids it otherwise. */
 MUST_USE int guard_update_budget(struct pod *p, const struct host *h, struct why *why);
 MUST_USE int guard_forbid_evictions(struct pod *p, struct why *why);

@@ -5,6 +5,11 @@
 image: ""
 # The names of Secrets for a private registry.
 imagePullSecrets: []
+# Further annotations for the pods of qbd and of the driver.
+podAnnotations: {}
+# The chart adapts itself to snapshot.storage.k8s.io/v1 and networking.gke.io/v1. A tool that only
+# renders it, such as `helm template`, cannot find these APIs. List those that Kubernetes has.
+installedApis: []
 
 # These values apply if the chart runs qbd itself, which it does unless `managers` is set.
 storage:
@@ -24,6 +29,8 @@ storage:
   options: []
   # The most memory for the buffers and caches of each node's replica. 1G means 1 GiB.
   replicaMemory: 1G
+  # Further variables for the storage pods, as in a container's `env`, such as https_proxy.
+  env: []
   # Set no limits. All volumes of a node wait while its pod is throttled or killed.
   resources:
     requests: {cpu: 250m, memory: 1536Mi}
@@ -63,6 +70,12 @@ snapshots:
   groups: false
   className: qbd
   deletionPolicy: Delete
+
+monitoring:
+  # Adds a Service, a ServiceMonitor and the alert rules for the Prometheus Operator.
+  enabled: false
+  # The labels by which your Prometheus selects them, such as `release: kube-prometheus-stack`.
+  labels: {}
 
 healthMonitor:
   # Adds the health monitor, which reports an unhealthy volume as an event of its claim. It is an

@@ -10,6 +10,17 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{- define "qbd-csi.monitoringLabels" -}}
+{{- $own := include "qbd-csi.labels" . | fromYaml }}
+{{- merge $own (.Values.monitoring.labels | default dict) | toYaml }}
+{{- end }}
+
+{{/* The argument is a list of the chart's context and an API. `helm template` finds no APIs. */}}
+{{- define "qbd-csi.hasApi" -}}
+{{- $isListed := has (last .) ((first .).Values.installedApis | default list) }}
+{{- if or $isListed ((first .).Capabilities.APIVersions.Has (last .)) }}true{{ end }}
+{{- end }}
+
 {{/* The argument is the component, such as controller or node. */}}
 {{- define "qbd-csi.selector" -}}
 app.kubernetes.io/name: qbd-csi
@@ -23,7 +34,7 @@ app.kubernetes.io/component: {{ . }}
 
 {{/* It is not empty if the chart adds snapshots, which needs their resource definitions. */}}
 {{- define "qbd-csi.snapshots" -}}
-{{- $hasApi := .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1" }}
+{{- $hasApi := include "qbd-csi.hasApi" (list . "snapshot.storage.k8s.io/v1") }}
 {{- if and .Values.snapshots.enabled $hasApi }}true{{ end }}
 {{- end }}
 

@@ -22,6 +22,9 @@ spec:
       labels: {{- include "qbd-csi.selector" "controller" | nindent 8 }}
       annotations:
         kubectl.kubernetes.io/default-container: qbd-csi
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       serviceAccountName: qbd-csi-controller
       # Each container mounts the token by itself. Only qbd-csi gets the login for qbd.

@@ -36,15 +36,15 @@ spec:
       expression: >-
         !variables.isPod || variables.subject.spec.?nodeName.orValue("") in
         request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([])
-    - message: A storage pod of qbd may write only its guard, and delete only that and itself.
+    - message: A storage pod of qbd may change only its guard and its hold, or delete itself.
       expression: >-
-        !variables.isPod || variables.component == "guard" ||
+        !variables.isPod || variables.component in ["guard", "hold"] ||
         (variables.component == "storage" && request.operation == "DELETE")
     - message: A guard must stay a guard.
       expression: >-
         !variables.writesPod ||
-        (object.metadata.name.startsWith("qbd-guard-") &&
-         object.metadata.labels["app.kubernetes.io/component"] == "guard")
+        (object.metadata.name.startsWith("qbd-" + variables.component + "-") &&
+         object.metadata.labels["app.kubernetes.io/component"] == variables.component)
     - message: A guard must have no account, no volume, no Secret and no privilege.
       expression: >-
         !variables.writesPod ||

@@ -48,7 +48,7 @@ rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [qbd-pod-templates], verbs: [get]}
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [qbd-login, qbd-storage-token, qbd-client-token]
+    resourceNames: [qbd-login, qbd-metrics, qbd-storage-token, qbd-client-token]
     verbs: [get, create, patch]
   # The pods count the storage nodes, and each one keeps the guard of its node.
   - apiGroups: [apps]
@@ -60,6 +60,10 @@ rules:
     resources: [poddisruptionbudgets]
     resourceNames: [qbd-guard]
     verbs: [get, create, patch]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    resourceNames: [qbd-hold]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -28,14 +28,15 @@ data:
       {{- include "qbd-csi.owner" . | nindent 6 }}
     stringData: ${ENTRIES}
 
-  # The guard does nothing. It exists so that a drain has a pod whose eviction can be refused.
-  guard.yaml: |
+  # These pods do nothing. They exist so that a drain has a pod whose eviction can be refused.
+  {{- range $component := list "guard" "hold" }}
+  {{ $component }}.yaml: |
     apiVersion: v1
     kind: Pod
     metadata:
       name: "${NAME}"
-      labels: {{- include "qbd-csi.selector" "guard" | nindent 8 }}
-      {{- include "qbd-csi.owner" . | nindent 6 }}
+      labels: {{- include "qbd-csi.selector" $component | nindent 8 }}
+      {{- include "qbd-csi.owner" $ | nindent 6 }}
     spec:
       nodeName: "${NODE}"
       automountServiceAccountToken: false
@@ -48,14 +49,15 @@ data:
         runAsNonRoot: true
         runAsUser: 65532
         seccompProfile: {type: RuntimeDefault}
-      {{- include "qbd-csi.imagePullSecrets" . | nindent 6 }}
+      {{- include "qbd-csi.imagePullSecrets" $ | nindent 6 }}
       containers:
         - name: guard
-          image: {{ include "qbd-csi.image" . }}
+          image: {{ include "qbd-csi.image" $ }}
           command: [sh, -c, "trap exit TERM; while :; do sleep 1d & wait; done"]
-          {{- include "qbd-csi.unprivileged" . | nindent 10 }}
+          {{- include "qbd-csi.unprivileged" $ | nindent 10 }}
           resources:
             requests: {cpu: 1m, memory: 4Mi}
+  {{- end }}
 
   budget.yaml: |
     apiVersion: policy/v1
@@ -71,4 +73,16 @@ data:
         matchLabels: {app.kubernetes.io/name: qbd-csi}
         matchExpressions:
           - {key: app.kubernetes.io/component, operator: In, values: [guard, storage]}
+---
+# No drain may evict the hold of a node that has the only replica of a volume.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: qbd-hold
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+spec:
+  minAvailable: 2147483647
+  selector:
+    matchLabels: {{- include "qbd-csi.selector" "hold" | nindent 6 }}
 {{- end }}

@@ -22,6 +22,9 @@ spec:
   template:
     metadata:
       labels: {{- include "qbd-csi.selector" $kind | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       serviceAccountName: qbd-{{ $kind }}
       hostNetwork: true
@@ -71,6 +74,12 @@ spec:
             - {name: QBD_NODE_DIRECTORY, value: {{ clean .Values.storage.directory | quote }}}
             {{- if .Values.storage.acceptReplaceableNodes }}
             - {name: QBD_ACCEPT_REPLACEABLE_NODES, value: "1"}
+            {{- end }}
+            {{- if dig "monitoring" "enabled" false .Values.AsMap }}
+            - {name: QBD_MONITORING, value: "1"}
+            {{- end }}
+            {{- with .Values.storage.env }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           # It has the credentials for backups to S3.
           envFrom:

@@ -19,6 +19,9 @@ spec:
   template:
     metadata:
       labels: {{- include "qbd-csi.selector" "node" | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       automountServiceAccountToken: false
       # The plugin reaches the managers as its host does, even before the pod network works. It

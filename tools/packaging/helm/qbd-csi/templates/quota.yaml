@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # GKE admits pods of the critical priority classes only in a namespace that has a quota for them.
-{{- if .Capabilities.APIVersions.Has "networking.gke.io/v1" }}
+{{- if include "qbd-csi.hasApi" (list . "networking.gke.io/v1") }}
 {{- $namespaces := list (quote .Release.Namespace) (include "qbd-csi.shareNamespace" .) }}
 {{- range $namespaces }}
 ---

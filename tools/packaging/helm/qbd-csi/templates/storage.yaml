@@ -4,6 +4,12 @@ kind: CSIDriver
 metadata:
   name: csi.qbd
   labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+  {{- if and .Values.snapshots.enabled (not (include "qbd-csi.snapshots" .)) }}
+  annotations:
+    csi.qbd/snapshots: >-
+      They are off, because Helm has not found their API. If Kubernetes has it, add
+      snapshot.storage.k8s.io/v1 to the value installedApis.
+  {{- end }}
 spec:
   # The attachment gives a volume to one node, and fences the previous node.
   attachRequired: true
