@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the name of a volume of the CSI driver says about it (docs/internals/csi.md#names). These
- * facts are stored nowhere else. The API reports them as `csi_deleted` and `csi_luks`. */
+/* What the name and the properties of a volume say about its claim in Kubernetes
+ * (docs/internals/csi.md#names). The API reports the facts in the name as `csi_deleted` and
+ * `csi_luks`. */
 #ifndef QBD_BASE_API_CLAIM_H
 #define QBD_BASE_API_CLAIM_H
 
@@ -10,6 +11,7 @@
 #include <string.h>
 
 #include "base/proto/membership.h"
+#include "base/util/json.h"
 
 #define CLAIM_DELETED_MARK "-csi-deleted-"
 #define CLAIM_LUKS_PREFIX "LUKS." /* The names of Kubernetes have no capital letters. */
@@ -42,5 +44,22 @@ static inline bool claim_has_luks_header(const char *name)
 {
     return strncmp(name, CLAIM_LUKS_PREFIX, strlen(CLAIM_LUKS_PREFIX)) == 0;
 }
+
+#define CLAIM_NAME_BYTES 254u
+#define CLAIM_OPTIONS_BYTES 768u
+
+/* The property `claim` is NAMESPACE/NAME, and `claim-options` is KEY=VALUE,... Both may be "". */
+bool claim_is_valid(const char *text);
+bool claim_options_are_valid(const char *text);
+
+struct claim_word {
+    char s[CLAIM_NAME_BYTES];
+};
+/* These functions return "" for a part that is missing. */
+struct claim_word claim_namespace(const char *claim);
+const char *claim_name(const char *claim);
+struct claim_word claim_option(const char *options, const char *key);
+/* Sets the members claim_namespace and claim_name, if there is a claim. */
+void claim_describe(const char *claim, json_t *object);
 
 #endif

@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 
+#include "base/api/claim.h"
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/proto/erasure.h"
@@ -80,6 +81,15 @@ const struct property property_table[] = {
     {"csi", "csi", PROPERTY_SWITCH, .traits = PROPERTY_CHANGES | PROPERTY_DETAIL,
      .noun = "property csi", .label_flag = LABEL_CSI,
      .key_help = "Let the CSI driver manage it: on or off", .heading = "csi"},
+
+    {"claim", "claim", PROPERTY_TEXT, .traits = PROPERTY_CHANGES | PROPERTY_OF_CLAIM,
+     .noun = "claim", .rule = "NAMESPACE/NAME, or empty", .is_valid_text = claim_is_valid,
+     .key_help = "Its claim in Kubernetes, as NAMESPACE/NAME", .heading = "claim"},
+
+    {"claim-options", "claim_options", PROPERTY_TEXT,
+     .traits = PROPERTY_CHANGES | PROPERTY_OF_CLAIM, .noun = "list of the claim's options",
+     .rule = "KEY=VALUE pairs with commas between them", .is_valid_text = claim_options_are_valid,
+     .key_help = "The CSI driver sets them, for qbd volume claim"},
 
     {"schedule", "schedule", PROPERTY_TEXT,
      .traits = AT_ANY_CREATION | PROPERTY_IN_STORAGE_CLASS | PROPERTY_AT_RESTORE,

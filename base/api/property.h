@@ -42,6 +42,8 @@ enum property_trait {
     /* These two apply only if the row has a place in the label. */
     PROPERTY_INHERITED = 1 << 9, /* A clone begins with the value of its origin. */
     PROPERTY_DETAIL = 1 << 10,   /* Only a detailed description of a volume has it. */
+
+    PROPERTY_OF_CLAIM = 1 << 11, /* The CSI driver keeps it up to date. */
 };
 
 struct property {

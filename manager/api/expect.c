@@ -57,6 +57,8 @@ json_t *expect_describe_properties(const struct managed_volume *v, const struct 
     json_put_text(o, "class", l->disk_class);
     json_put_flag(o, "heal_on_any_class", v->record.heals_on_any_class);
     json_put_flag(o, "default_schedule", v->record.default_schedule);
+    json_put_text(o, "claim", v->record.claim);
+    json_put_text(o, "claim_options", v->record.claim_options);
     json_put_flag(o, "locality", user_wants_locality(v));
     json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
     json_put_count(o, "sector_size_bytes", label_sector_bytes(l));

@@ -51,6 +51,8 @@ const struct field volume_record_fields[] = {
     {FIELD_AS(FIELD_INT, "health", volume_record, health)},
     {FIELD_STRUCT_OF(reservation_fields, "reservation", volume_record, reservation)},
     {FIELD_STRUCT_OF(last_backup_fields, "last_backup", volume_record, last_backup)},
+    {FIELD("claim", volume_record, claim)},
+    {FIELD("claim_options", volume_record, claim_options)},
     {FIELD("restored_from", volume_record, restored_from)},
     {FIELD("restored_s", volume_record, restored_s)},
     {FIELD("watched_rollback", volume_record, watched_rollback)},

@@ -69,6 +69,7 @@ struct volume_record {
     enum health_level health; /* The level that the last event has announced. */
     struct reservation reservation;
     struct last_backup last_backup;
+    const char *claim, *claim_options; /* See base/api/claim.h. */
     const char *restored_from; /* The backup that the restore of a cluster has used, or "". */
     uint64_t restored_s;       /* When that restore has ended, or 0. */
     uint64_t watched_rollback; /* The rollback_from of a rollback whose end needs an event, or 0. */

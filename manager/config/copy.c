@@ -61,6 +61,8 @@ static json_t *select_volume(json_t *record)
                                           "default_schedule",
                                           "restored_from",
                                           "restored_s",
+                                          "claim",
+                                          "claim_options",
                                           NULL};
     return select_members(record, choices, true);
 }

@@ -106,6 +106,11 @@ static void correct_properties(const struct managed_volume *v, json_t *all)
     else
         json_object_del(all, "class");
 
+    if (!*v->record.claim)
+        json_object_del(all, "claim");
+    if (!*v->record.claim_options)
+        json_object_del(all, "claim_options");
+
     json_object_set_new(all, "clients",
                         config_has_driver_clients(v)
                             ? json_array()

@@ -177,7 +177,10 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     problems_free(&scratch);
 
     json_t *described = health_volume(p->in, g, true);
-    put_with(p, METRIC_VOLUME_INFO, &labels, "class", g->membership.label.disk_class, 1);
+    struct metric_labels info = metrics_label(&labels, "class", g->membership.label.disk_class);
+    info = metrics_label(&info, "namespace", json_text(described, "claim_namespace"));
+    info = metrics_long_label(&info, "persistentvolumeclaim", json_text(described, "claim_name"));
+    put(p, METRIC_VOLUME_INFO, &info, 1);
     put(p, METRIC_VOLUME_IN_TRASH, &labels, label_is_in_trash(&g->membership.label));
     put(p, METRIC_VOLUME_HEALTH, &labels, v.level);
     put_table(p, METRICS_VOLUME, &labels, described);

@@ -316,7 +316,7 @@ const struct metric_family metrics_computed[METRICS_COMPUTED] = {
     [METRIC_PROBLEM_INFO] = {"qbd_problem_info", "gauge",
                              "Always 1. The message label has the problem's text in qbd status."},
     [METRIC_VOLUME_INFO] = {"qbd_volume_info", "gauge",
-                            "Always 1. The class label gives the class of the volume's disks."},
+                            "Always 1. The labels give the volume's class and its claim."},
     [METRIC_VOLUME_IN_TRASH] = {"qbd_volume_in_trash", "gauge", "1 if the volume is in the trash."},
     [METRIC_REPLICA_STATE] =
         {"qbd_replica_state", "gauge",

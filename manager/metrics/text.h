@@ -6,8 +6,8 @@
 
 #include <jansson.h>
 
-#define METRIC_LABELS_MAX 6
-#define METRIC_LONG_VALUE_BYTES 240
+#define METRIC_LABELS_MAX 7
+#define METRIC_LONG_VALUE_BYTES 254
 
 struct metric_family {
     const char *name, *type, *help;

@@ -176,11 +176,12 @@ bool rights_check_volumes(struct api_request *rq, const json_t *ids)
 
 /* ---- the CSI driver ---- */
 
-/* The driver sets only the parameters of a StorageClass, and the list of clients. */
+/* The driver sets only the parameters of a StorageClass, the claim, and the list of clients. */
 static bool sets_operators_property(const struct api_request *rq)
 {
     for_each_property(p) {
-        bool is_for_driver = (p->traits & PROPERTY_IN_STORAGE_CLASS) || p->type == PROPERTY_CLIENTS;
+        bool is_for_driver = (p->traits & (PROPERTY_IN_STORAGE_CLASS | PROPERTY_OF_CLAIM)) ||
+                             p->type == PROPERTY_CLIENTS;
         if (!is_for_driver && json_object_get(rq->body, p->member))
             return true;
     }

@@ -354,6 +354,11 @@ void route_set_schedule(struct api_request *rq)
     struct why why;
     if (!v || !check_expected(rq, v, &key))
         return;
+    if (rq->role < API_OPERATOR &&
+        (!json_object_get(rq->query, "template") || json_object_size(rq->body))) {
+        api_fail(rq, 403, "forbidden", "the CSI driver may only let one volume follow a template");
+        return;
+    }
 
     /* The operator's schedule runs at once, also if it replaces a default one that still waits. */
     bool exists = schedule_find(rq->catalog, key.text, &old) && !schedule_awaits_first_run(&old);

@@ -2,6 +2,7 @@
 /* Joins the inventory and the leader's knowledge into the input of the health. */
 #include <stdlib.h>
 
+#include "base/api/claim.h"
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "base/util/must.h"
@@ -90,6 +91,9 @@ static void describe(void *user, const struct inventory_group *g, json_t *volume
         json_put_text(volume, "effective_class", classes_of_volume(v));
         json_put_flag(volume, "heal_on_any_class", v->record.heals_on_any_class);
         json_put_flag(volume, "default_schedule", v->record.default_schedule);
+        json_put_text(volume, "claim", v->record.claim);
+        json_put_text(volume, "claim_options", v->record.claim_options);
+        claim_describe(v->record.claim, volume);
         json_object_set_new(volume, "schedules", coverage_name_schedules(coverage_of(user), v));
     }
     if (v && *v->record.restored_from)

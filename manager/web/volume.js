@@ -51,7 +51,8 @@ function limits(volume) {
 function users(volume) {
     const { connections, connected = [], clients } = volume;
     const hosts = attachedHosts(volume);
-    const admitted = `Admits ${clients?.join(", ") || "storage hosts"}`;
+    const admitted = volume.claim ? `Claim ${volume.claim}`
+        : `Admits ${clients?.join(", ") || "storage hosts"}`;
     if (hosts || !connections)
         return ["Attached to", hosts || "No host", admitted];
     return ["Used by", format.names(connected, "client") || "NBD clients", admitted];

@@ -378,7 +378,6 @@ def deleted_namespace(rig):
 STEPS = [
     installation,
     web_page,
-    monitoring,
     dead_daemon,
     upgrade,
     upgrade_to_another_directory,
@@ -389,6 +388,7 @@ STEPS = [
     late_drive,
     hung_drive,
     lost_secrets,
+    monitoring,
     fourth_node,
     wiped_node,
     uninstallation,

@@ -194,6 +194,7 @@ set(rows
   "csi/kubelet                  nightly  -        -     240"
   "csi/pods                     nightly  -        -     900"
   "csi/pods_admission           nightly  -        -     300"
+  "csi/pods_backups             nightly  -        -     400"
   "csi/pods_devices             release  -        -     900"
   "csi/two_nodes                release  -        -     1300"
   "csi/shared_files             release  -        -     1400"

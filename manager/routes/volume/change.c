@@ -40,7 +40,8 @@ static bool asks_for(const struct alteration *a, const char *key)
 static size_t count_recorded(const struct alteration *a)
 {
     return (size_t)asks_for(a, "locality") + (size_t)asks_for(a, "heal_on_any_class") +
-           (size_t)asks_for(a, "default_schedule");
+           (size_t)asks_for(a, "default_schedule") + (size_t)asks_for(a, "claim") +
+           (size_t)asks_for(a, "claim_options");
 }
 
 static bool lifts_storage_limit(const struct alteration *a)
@@ -293,6 +294,8 @@ static int record_properties(struct alteration *a)
         record.heals_on_any_class = json_flag(body, "heal_on_any_class");
     if (asks_for(a, "default_schedule"))
         record.default_schedule = json_flag(body, "default_schedule");
+    record.claim = json_text_or(a->op.rq->body, "claim", record.claim);
+    record.claim_options = json_text_or(a->op.rq->body, "claim_options", record.claim_options);
     if (asks_for(a, "class"))
         record.spans_classes = !*class_of_volume(json_text(body, "class"));
 

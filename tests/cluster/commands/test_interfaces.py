@@ -152,6 +152,7 @@ def create_volume(call, a, target):
     call.arguments["id"] = call("POST", "/v1/volumes", body)["id"]
     call("PATCH", VOLUME, body | {"shrink": False, "read_only": False, "csi": False})
     call("PATCH", VOLUME, {"locality": True, "heal_on_any_class": False})
+    call("PATCH", VOLUME, {"claim": "shop/db", "claim_options": "storage-class=qbd"})
     call("PATCH", VOLUME, {"default_schedule": True})
     call("PATCH", VOLUME, {"restore": False})
     call("PATCH", VOLUME, {"add_clients": ["unknown"], "remove_clients": ["other"]})
@@ -321,6 +322,7 @@ def use_credentials(t, call, a):
     call("GET", "/v1/session", via=browser)
     call("DELETE", "/v1/session", via=browser)
     call("POST", "/v1/clients", {"name": "app", "csr": csr()})
+    call("POST", "/v1/tokens", {"name": "later", "only_new": True})
     token = call("POST", "/v1/tokens", {"role": "viewer", "life_seconds": 3600})
     call("POST", "/v1/token-check", {"token": token["token"]})
     for kind in "users", "clients", "tokens":

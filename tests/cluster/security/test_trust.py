@@ -308,6 +308,10 @@ def limits_of_csi(csi, own, other):
     csi.expect(403, "POST", "/v1/snapshots", {"name": "x", "volume_ids": [own, other]})
     csi.expect(403, "POST", "/v1/volumes", {"name": "x", "from": {"volume_id": other}})
     csi.expect(403, "DELETE", f"/v1/volumes/{own}?force=true")
+    schedule = {"every": "1h", "keep": 1, "target": "/var/backups/qbd"}
+    csi.expect(403, "PUT", f"/v1/volumes/{own}/schedule", schedule)
+    csi.expect(403, "PUT", f"/v1/volumes/{own}/schedule?template=t", {"volume_ids": [own, other]})
+    csi.expect(403, "PUT", f"/v1/volumes/{other}/schedule?template=t", {})
     for body in {"csi": False}, {"shrink": True}, {"name": "incomplete-restore-1"}:
         csi.expect(403, "PATCH", f"/v1/volumes/{own}", body)
 

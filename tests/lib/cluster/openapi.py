@@ -81,7 +81,9 @@ class Description:
         parameters = [named[name_of(p)] if "$ref" in p else p for p in parameters]
         query = [p for p in parameters if p["in"] == "query"]
         required = ",".join(sorted(p["name"] for p in query if p.get("required")))
-        facts = [operation["operationId"], operation["x-role"], f"requires({required})"]
+        # A route that admits the driver also admits an operator, so it keeps a promise to one.
+        roles = [operation["x-role"], *(["operator"] if operation["x-role"] == "csi" else [])]
+        facts = [operation["operationId"], *roles, f"requires({required})"]
         yield name, facts + [
             h for r in operation["responses"].values() for h in r.get("headers", [])
         ]

@@ -7,8 +7,10 @@
 #include "tools/csi/controller/failover.h"
 #include "tools/csi/controller/share.h"
 
+#define CLAIMS_INTERVAL_MS 20000u
+
 static struct managers managers;
-static bool has_pod_failover;
+static bool has_pod_failover, watches_claims;
 static uint32_t heartbeat_ms = FAILOVER_HEARTBEAT_MS;
 static const char *share_templates;
 
@@ -30,8 +32,9 @@ static void parse(const struct option_row *socket_options, int argc, char **argv
          .take = add_managers},
         {"credentials", "DIR", "The directory with the files ca-cert.pem, user and password",
          .text = &managers.credentials},
-        /* These two need the rights and the templates that only the Helm chart gives. */
+        /* These three need the rights and the templates that only the Helm chart gives. */
         {"pod-failover", NULL, NULL, .flag = &has_pod_failover},
+        {"watch-claims", NULL, NULL, .flag = &watches_claims},
         {"share-templates", "DIR", NULL, .text = &share_templates},
         {"heartbeat-ms", "N", NULL /* for tests */, .u32 = &heartbeat_ms, .min = 100},
         {0},
@@ -105,6 +108,8 @@ static int start(void *state, struct why *why)
     if (managers_start(state, why) < 0)
         return -1;
     if (share_templates && share_start(share_templates, why) < 0)
+        return -1;
+    if (watches_claims && claims_start(state, CLAIMS_INTERVAL_MS, why) < 0)
         return -1;
     return has_pod_failover ? failover_start(state, heartbeat_ms, why) : 0;
 }

@@ -196,4 +196,9 @@ CONTROLLER_HANDLER(controller_create_group_snapshot, CreateVolumeGroupSnapshot);
 CONTROLLER_HANDLER(controller_delete_group_snapshot, DeleteVolumeGroupSnapshot);
 CONTROLLER_HANDLER(controller_get_group_snapshot, GetVolumeGroupSnapshot);
 
+/* ---- claims.c ---- */
+
+/* Starts the thread that keeps the claims' volumes up to date. Returns 0 or -1. */
+MUST_USE int claims_start(struct managers *managers, unsigned interval_ms, struct why *why);
+
 #endif

@@ -291,7 +291,7 @@ int controller_modify_volume(struct grpc_call *call,
     if (json_object_get(settings, "schedule"))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "only a new volume can get a schedule from a template; name it in the "
-                         "StorageClass, or run `qbd schedule set`");
+                         "StorageClass, or in the claim's annotation csi.qbd/schedule");
     if (json_object_get(settings, "sector_size_bytes"))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "the driver cannot change the sector size, because the volume's data may "

@@ -32,6 +32,28 @@ static int record_leader(struct pod *p, json_t *map, const char *manager, struct
     return reply ? 0 : -1;
 }
 
+/* Applies the backups of the chart's values, once for each text in the life of this pod.
+ * A change of the values is the operator's confirmation. */
+static int apply_config(struct pod *p, const struct host *h, struct why *why)
+{
+    json_auto_t *config = json_load_file(POD_TEMPLATE_DIR "/config.json", 0, NULL);
+    if (!config || json_equal(config, p->applied_config))
+        return 0;
+
+    json_auto_t *reply = host_call(h, "POST", "/v1/config", json_incref(config), why);
+    json_t *failure = json_array_get(json_object_get(reply, "failed"), 0);
+    if (failure)
+        why_set(why, "%s", kube_text(failure, "error.message"));
+    if (!reply || failure)
+        return why_append(why, "the chart's values `backup` are not in effect");
+
+    if (json_flag(reply, "complete")) {
+        json_decref(p->applied_config);
+        p->applied_config = json_incref(config);
+    }
+    return 0;
+}
+
 int pod_maintain(struct pod *p, const struct host *h, struct why *why)
 {
     bool has_failed = guard_keep(p, h, why) < 0;
@@ -59,6 +81,7 @@ int pod_maintain(struct pod *p, const struct host *h, struct why *why)
         has_failed |= pod_publish_tokens(p, h, why) < 0;
         has_failed |= pod_publish_login(p, h, why) < 0;
         has_failed |= pod_publish_metrics_token(p, h, why) < 0;
+        has_failed |= apply_config(p, h, why) < 0;
         return has_failed ? -1 : 0;
     }
 

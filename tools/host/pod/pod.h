@@ -19,6 +19,7 @@ struct pod {
     uint64_t guard_seen_ms; /* When the guard last existed, or 0 if no drain can be under way. */
     char password[64];      /* The driver's password, which has worked at verified_ms. */
     uint64_t verified_ms;
+    json_t *applied_config;    /* Or NULL. */
     uint64_t refused_since_ms; /* For pod_is_uninstalled(), or 0. */
 };
 

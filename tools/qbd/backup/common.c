@@ -2,6 +2,7 @@
 /* The steps and the descriptions that all verbs of qbd backup use. */
 #include <stdlib.h>
 
+#include "base/api/claim.h"
 #include "base/api/remedy.h"
 #include "base/util/text.h"
 #include "tools/lib/transfer/task.h"
@@ -69,6 +70,8 @@ json_t *backup_describe(const struct backup *b)
                          "snapshot", m->snapshot, "created_at", m->created_at, "size_bytes",
                          (json_int_t)m->size_bytes, "data_bytes", (json_int_t)m->data_bytes));
 
+    json_auto_t *properties = m->properties ? json_loads(m->properties, 0, NULL) : NULL;
+    claim_describe(json_text(properties, "claim"), o);
     if (m->lost.n > 0)
         json_object_set_new(o, "lost", ranges_to_json(&m->lost));
     if (b->damage)

@@ -17,21 +17,31 @@ static void print_backups(json_t *rows)
                                {"DATA", "data_bytes", COLUMN_MEDIUM},
                                {"ID", "id", COLUMN_MEDIUM},
                                {"DAMAGE", "damage", COLUMN_ALWAYS},
-                               {0}, /* For the target, if the rows have one. */
+                               {0}, /* For the claim and the target, if the rows have them. */
+                               {0},
                                {0}};
 
     size_t i;
     json_t *o;
-    if (json_object_get(json_array_get(rows, 0), "target"))
-        columns[ARRAY_LEN(columns) - 2] = (struct column){"TARGET", "target", COLUMN_ALWAYS};
-
+    bool has_claims = false;
     json_array_foreach(rows, i, o) {
+        if (json_object_get(o, "claim_name")) {
+            has_claims = true;
+            json_object_set_new(
+                o, "claim",
+                json_sprintf("%s/%s", json_text(o, "claim_namespace"), json_text(o, "claim_name")));
+        }
         json_object_set_new(o, "cluster", json_sprintf("%.8s", json_text_or(o, "cluster", "-")));
         if (json_object_get(o, "damage"))
             json_object_set_new(o, "damage",
                                 json_string(json_flag(o, "archived") ? "archived" : "yes"));
     }
 
+    struct column *next = &columns[ARRAY_LEN(columns) - 3];
+    if (has_claims)
+        *next++ = (struct column){"CLAIM", "claim", COLUMN_ALWAYS};
+    if (json_object_get(json_array_get(rows, 0), "target"))
+        *next = (struct column){"TARGET", "target", COLUMN_ALWAYS};
     output_table(rows, columns);
 }
 

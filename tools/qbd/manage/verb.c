@@ -62,6 +62,7 @@ static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_DEFERRED] = {"deferred",
                        .help = "If clones need it, hide it now and free it with the last clone"},
     [VERB_ALL] = {"all", .help = "Also list the trash, and deleted volumes that clones need"},
+    [VERB_ALL_CLAIMS] = {"all", .help = "Print the objects of every volume that has a claim"},
     [VERB_ALL_SCHEDULES] = {"all", .help = "Resume the backups of all schedules"},
     [VERB_ALL_VOLUMES] = {"all", .help = "Restore a whole cluster: its configuration and volumes"},
     [VERB_LATEST] = {"latest", .help = "Restore the newest backup of the volume"},

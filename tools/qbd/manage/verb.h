@@ -39,6 +39,7 @@ enum verb_option {
     VERB_DEFERRED,
     VERB_ALL,
     VERB_ALL_SCHEDULES,
+    VERB_ALL_CLAIMS,
     VERB_ALL_VOLUMES,
     VERB_LATEST,
     VERB_BEFORE,

@@ -32,7 +32,8 @@ enum contents { CONTENTS_EMPTY, CONTENTS_EXT4, CONTENTS_XFS, CONTENTS_LUKS, CONT
 
 struct claim {
     json_t *volume;
-    const char *id, *access_mode, *storage_class;
+    const char *id, *volume_name, *access_mode, *storage_class;
+    struct claim_word stored_class, stored_mode, stored_secret, schedule; /* Of its last claim. */
     const char *secret; /* NULL if the driver does not decrypt the volume. */
     char namespace[LABEL_CHARS + 1], name[SUBDOMAIN_CHARS + 1];
     enum contents contents;
@@ -81,14 +82,27 @@ static void name_after_volume(struct claim *c, const char *volume)
     object_name(c->name, "claim");
 }
 
+/* The options of the command replace those of the volume's last claim. */
 static void parse_arguments(const struct invocation *in, struct claim *c)
 {
-    const char *text = in->argument[1], *class = in->option[VERB_STORAGE_CLASS];
-    c->storage_class = class ? object_name(class, "StorageClass") : "qbd";
-    c->secret = in->option[VERB_SECRET] ? object_name(in->option[VERB_SECRET], "Secret") : NULL;
+    const char *text = in->argument[1], *last = json_text(c->volume, "claim");
+    bool is_same_claim = *last && (!text || strcmp(text, last) == 0);
+    const char *options = is_same_claim ? json_text(c->volume, "claim_options") : "";
+    c->stored_class = claim_option(options, "storage-class");
+    c->stored_mode = claim_option(options, "access-mode");
+    c->stored_secret = claim_option(options, "secret");
+    c->schedule = claim_option(options, "schedule");
+    c->is_block = strcmp(claim_option(options, "volume-mode").s, "Block") == 0;
 
+    const char *class = in->option[VERB_STORAGE_CLASS], *secret = in->option[VERB_SECRET];
+    class = class ? class : *c->stored_class.s ? c->stored_class.s : "qbd";
+    secret = secret ? secret : c->stored_secret.s;
+    c->storage_class = object_name(class, "StorageClass");
+    c->secret = *secret ? object_name(secret, "Secret") : NULL;
+
+    text = is_same_claim ? last : text;
     if (!text) {
-        name_after_volume(c, in->argument[0]);
+        name_after_volume(c, c->volume_name);
         return;
     }
 
@@ -148,10 +162,11 @@ static int read_contents(struct invocation *in, struct claim *c)
 /* Chooses the volume mode and the access mode, and checks that they suit the volume's contents. */
 static int choose_modes(struct invocation *in, struct claim *c)
 {
-    const char *name = in->argument[0], *mode = in->option[VERB_ACCESS_MODE];
+    const char *name = c->volume_name, *mode = in->option[VERB_ACCESS_MODE];
+    mode = mode || !*c->stored_mode.s ? mode : c->stored_mode.s;
     bool is_read_only = json_flag(c->volume, "read_only");
     bool has_header_room = json_flag(c->volume, "csi_luks");
-    c->is_block = in->option[VERB_BLOCK] || c->contents == CONTENTS_OTHER;
+    c->is_block |= in->option[VERB_BLOCK] || c->contents == CONTENTS_OTHER;
     c->access_mode = mode ? mode : is_read_only ? "ReadOnlyMany" : "ReadWriteOncePod";
 
     /* A guest may have encrypted its own raw block volume. The driver then needs no key. */
@@ -203,7 +218,7 @@ static const char *find_user(const struct claim *c)
 
 static int check_volume(struct invocation *in, const struct claim *c)
 {
-    const char *name = in->argument[0], *option = in->cluster.option, *user = find_user(c);
+    const char *name = c->volume_name, *option = in->cluster.option, *user = find_user(c);
     if (json_count(c->volume, "size_bytes") == 0)
         return why_set(&in->why, "no disk reports the volume %s; see qbd status%s", name, option);
     if (json_flag(c->volume, "secondary"))
@@ -260,13 +275,13 @@ static int check_clients(struct invocation *in, const struct claim *c)
         return why_set(&in->why,
                        "the volume %s is in use by the client %s, which a %s claim would no longer "
                        "admit; stop that client, or add --force",
-                       in->argument[0], client, c->access_mode);
+                       c->volume_name, client, c->access_mode);
 
     if (client && !has_foreign_list(c))
         fprintf(stderr,
                 "%s: warning: %s is in use by the client %s. If that client can write, stop it, "
                 "because it keeps the pods from starting\n",
-                in->name, in->argument[0], client);
+                in->name, c->volume_name, client);
     return 0;
 }
 
@@ -279,7 +294,7 @@ static bool clear_foreign_list(struct invocation *in, const struct claim *c)
     fprintf(stderr,
             "%s: warning: the client list of %s is now empty, because the driver needs it for the "
             "nodes of a %s claim\n",
-            in->name, in->argument[0], c->access_mode);
+            in->name, c->volume_name, c->access_mode);
     return true;
 }
 
@@ -288,13 +303,15 @@ static bool clear_foreign_list(struct invocation *in, const struct claim *c)
 static int hand_over(struct invocation *in, const struct claim *c)
 {
     const char *user = find_user(c);
-    if (json_flag(c->volume, "csi"))
+    bool is_managed = json_flag(c->volume, "csi");
+    if (is_managed && !in->option[VERB_ALL_CLAIMS])
         fprintf(stderr,
                 "%s: warning: the CSI driver already manages %s. If it still has a "
                 "PersistentVolume, set the reclaim policy of that to Retain, and delete it and its "
                 "claim first\n",
-                in->name, in->argument[0]);
-    else if (!verb_call(in, "PATCH", json_pack("{sb}", "csi", true), "/v1/volumes/%s", c->id))
+                in->name, c->volume_name);
+    if (!is_managed &&
+        !verb_call(in, "PATCH", json_pack("{sb}", "csi", true), "/v1/volumes/%s", c->id))
         return -1;
 
     return (!user || fence_users(in, c, user)) && clear_foreign_list(in, c) ? 0 : -1;
@@ -353,27 +370,101 @@ static void print_volume(const struct claim *c)
 static void print_claim(const struct claim *c)
 {
     printf("---\napiVersion: v1\nkind: PersistentVolumeClaim\n"
-           "metadata: {namespace: \"%s\", name: \"%s\"}\n",
+           "metadata:\n  namespace: \"%s\"\n  name: \"%s\"\n",
            c->namespace, c->name);
+    if (*c->schedule.s)
+        printf("  annotations: {csi.qbd/schedule: \"%s\"}\n", c->schedule.s);
     print_modes(c);
     printf("  volumeName: qbd-%s\n  resources:\n", c->id);
     print_storage(c, "    requests");
 }
 
+/* Fills in `c`, and changes nothing. */
+static int prepare(struct invocation *in, json_t *volume, struct claim *c)
+{
+    c->volume = volume;
+    c->id = json_text(volume, "id");
+    c->volume_name = json_text(volume, "name");
+    parse_arguments(in, c);
+
+    if (check_volume(in, c) < 0 || read_contents(in, c) < 0 || choose_modes(in, c) < 0 ||
+        check_clients(in, c) < 0)
+        return why_append(&in->why, "nothing was changed");
+    return 0;
+}
+
+/* Returns the detailed volumes that have a claim, by that claim, or NULL. */
+static json_t *find_claimed(struct invocation *in)
+{
+    json_t *all = verb_call(in, "GET", NULL, "/v1/volumes?detailed=true"), *volume;
+    json_t *found = json_object();
+    json_array_append_new(in->replies, found);
+    size_t i;
+    json_array_foreach(all, i, volume) {
+        const char *claim = json_text(volume, "claim"), *name = json_text(volume, "name");
+        if (!*claim || json_flag(volume, "csi_deleted"))
+            continue;
+
+        json_t *other = json_object_get(found, claim);
+        if (other) {
+            why_set(
+                &in->why,
+                "the volumes %s and %s both have the claim %s; run qbd volume set NAME claim '' "
+                "for the one that you do not want; nothing was changed",
+                json_text(other, "name"), name, claim);
+            return NULL;
+        }
+        json_object_set(found, claim, volume);
+    }
+
+    if (all && json_object_size(found) == 0)
+        why_set(&in->why, "no volume has a claim; name a volume and its NAMESPACE/CLAIM");
+    return json_object_size(found) > 0 ? found : NULL;
+}
+
+static int claim_all(struct invocation *in)
+{
+    json_t *volumes = find_claimed(in), *volume;
+    struct claim *all = must_calloc(json_object_size(volumes) + 1, sizeof *all);
+    const char *key;
+    size_t n = 0;
+    int err = volumes ? 0 : -1;
+    json_object_foreach(volumes, key, volume)
+        err = err ? err : prepare(in, volume, &all[n++]);
+    for (size_t i = 0; !err && i < n; i++)
+        err = hand_over(in, &all[i]);
+
+    json_auto_t *namespaces = json_object();
+    for (size_t i = 0; !err && i < n; i++) {
+        if (!json_object_get(namespaces, all[i].namespace))
+            printf("---\napiVersion: v1\nkind: Namespace\nmetadata: {name: \"%s\"}\n",
+                   all[i].namespace);
+        json_put_flag(namespaces, all[i].namespace, true);
+
+        printf("---\n");
+        print_volume(&all[i]);
+        print_claim(&all[i]);
+    }
+
+    free(all);
+    return err;
+}
+
 int claim_volume(struct invocation *in)
 {
+    bool has_choices = in->argument[0] || in->option[VERB_ACCESS_MODE] || in->option[VERB_BLOCK] ||
+                       in->option[VERB_SECRET];
+    if (in->option[VERB_ALL_CLAIMS] && has_choices)
+        options_fail(
+            "--all takes each claim from its volume; give only --storage-class or --force");
+    if (in->option[VERB_ALL_CLAIMS])
+        return claim_all(in);
+    if (!in->argument[0])
+        options_fail("specify the volume, or --all");
+
     struct claim c = {0};
-    parse_arguments(in, &c);
-    c.volume = verb_find_volume(in, in->argument[0], true);
-    c.id = json_text(c.volume, "id");
-    if (!c.volume)
-        return -1;
-
-    if (check_volume(in, &c) < 0 || read_contents(in, &c) < 0 || choose_modes(in, &c) < 0 ||
-        check_clients(in, &c) < 0)
-        return why_append(&in->why, "nothing was changed");
-
-    if (hand_over(in, &c) < 0)
+    json_t *volume = verb_find_volume(in, in->argument[0], true);
+    if (!volume || prepare(in, volume, &c) < 0 || hand_over(in, &c) < 0)
         return -1;
 
     print_volume(&c);

@@ -177,7 +177,8 @@ static json_t *limit_text(const struct property *p, json_t *volume)
 static void print_properties(json_t *volume)
 {
     for_each_property(p) {
-        if (!p->heading)
+        bool is_unset = (p->traits & PROPERTY_OF_CLAIM) && !*json_text(volume, p->member);
+        if (!p->heading || is_unset)
             continue;
         if (p->traits & PROPERTY_RATE_LIMIT)
             json_object_set_new(volume, p->member, limit_text(p, volume));

@@ -115,9 +115,10 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
         snprintf(clones, sizeof clones, ", and the base of %zu clone%s %.63s", n_clones,
                  n_clones == 1 ? "," : "s, such as", output_text(json_array_get(all, 0), "name"));
 
-    return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s%s",
-                        output_text(volume, "name"), output_size(volume, "size_bytes").s, snapshots,
-                        clones, delay.text);
+    const char *claim = output_text(volume, "claim");
+    return verb_confirm(in, "destroys the volume %s%s%s (%s) and all its data%s%s%s",
+                        output_text(volume, "name"), *claim ? " of the claim " : "", claim,
+                        output_size(volume, "size_bytes").s, snapshots, clones, delay.text);
 }
 
 static int delete_one(struct invocation *in, const char *name, json_t *volume)

@@ -534,13 +534,14 @@ static const struct verb volume_verbs[] = {
          "--force, the free space. With --cancel, the name of the volume is enough, and --force "
          "accepts a partly restored volume as healthy. A list, as in db,wal@monday, is rolled "
          "back as a whole."},
-    {"claim", "NAME [NAMESPACE/CLAIM]", "Give a volume to Kubernetes, and print its claim",
+    {"claim", "[NAME] [NAMESPACE/CLAIM]", "Give a volume to Kubernetes, and print its claim",
      claim_volume,
-     .options = {VERB_ACCESS_MODE, VERB_BLOCK, VERB_SECRET, VERB_STORAGE_CLASS, VERB_FORCE},
-     .details =
-         "The output is for kubectl apply. By default, the claim has the volume's name, in the "
-         "namespace default. A volume with data other than ext4, XFS or LUKS becomes a raw block "
-         "volume. With --force, the hosts that have attached the volume are fenced."},
+     .options = {VERB_ACCESS_MODE, VERB_BLOCK, VERB_SECRET, VERB_STORAGE_CLASS, VERB_FORCE,
+                 VERB_ALL_CLAIMS},
+     .details = "The output is for kubectl apply. By default, the claim is the volume's last one, "
+                "or has the volume's name in the namespace default. A volume with data other than "
+                "ext4, XFS or LUKS becomes a raw block "
+                "volume. With --force, the hosts that have attached the volume are fenced."},
     {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
      .options = {VERB_YES, VERB_NOW, VERB_FORCE, VERB_DEFERRED},
      .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "

@@ -71,6 +71,24 @@ snapshots:
   className: qbd
   deletionPolicy: Delete
 
+# With a target, every claim is backed up (docs/guide/kubernetes.md#back-up-every-claim). The
+# Secrets are in the release's namespace. These values apply if the chart runs qbd itself.
+backup:
+  # Such as s3://bucket/qbd, or a directory in /mnt/backups.
+  target: ""
+  # Its entries become variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
+  credentialsSecret: qbd-backup
+  # Its entry `key` encrypts the backups. A target in S3 needs it, or noEncryption.
+  keySecret: ""
+  noEncryption: false
+  # Its entry `ca.crt` has the authority of an S3 server with a private certificate.
+  caSecret: ""
+  # The pods see this directory of their node as /mnt/backups. Mount one share there on all nodes.
+  nodeDirectory: ""
+  # Templates as in `qbd config export`. The first is the default, and the others have names.
+  schedule: {every: 1d, keep: 2, keep_backups: 14}
+  otherSchedules: {}
+
 monitoring:
   # Adds a Service, a ServiceMonitor and the alert rules for the Prometheus Operator.
   enabled: false

@@ -2,6 +2,8 @@
 # The controller creates, deletes and assigns volumes through the API of the qbd managers. The
 # sidecars watch Kubernetes and call it. The pod meets the Pod Security Standard "restricted".
 {{- $inPods := include "qbd-csi.inPods" . }}
+{{- /* It refuses the values that only qbd in pods can use. */}}
+{{- $_ := include "qbd-csi.backupConfig" . }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -70,6 +72,7 @@ spec:
             {{- if .Values.podFailover.enabled }}
             - --pod-failover
             {{- end }}
+            - --watch-claims
             - --share-templates=/etc/qbd-shares
           {{- include "qbd-csi.unprivileged" . | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError

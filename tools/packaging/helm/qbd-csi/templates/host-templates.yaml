@@ -13,6 +13,10 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "qbd-csi.labels" . | nindent 4 }}
 data:
+  {{- with include "qbd-csi.backupConfig" . }}
+  # The pod of the leading manager applies it.
+  config.json: {{ quote . }}
+  {{- end }}
   cluster.yaml: |
     apiVersion: v1
     kind: ConfigMap

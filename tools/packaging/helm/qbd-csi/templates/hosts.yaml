@@ -2,6 +2,7 @@
 # The pods that run qbd itself, one on each node. docs/internals/pods.md explains them.
 {{- if include "qbd-csi.inPods" . }}
 {{- include "qbd-csi.refuseLostValues" . }}
+{{- $backup := .Values.backup | default dict }}
 {{- $hasClients := .Values.storage.labeledNodesOnly }}
 {{- range $kind := $hasClients | ternary (list "storage" "client") (list "storage") }}
 {{- $isStorage := eq $kind "storage" }}
@@ -78,12 +79,17 @@ spec:
             {{- if dig "monitoring" "enabled" false .Values.AsMap }}
             - {name: QBD_MONITORING, value: "1"}
             {{- end }}
+            {{- if $backup.caSecret }}
+            - {name: AWS_CA_BUNDLE, value: /etc/qbd-backup/ca.crt}
+            {{- end }}
             {{- with .Values.storage.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           # It has the credentials for backups to S3.
           envFrom:
-            - secretRef: {name: qbd-backup, optional: true}
+            - secretRef:
+                name: {{ $backup.credentialsSecret | default "qbd-backup" | quote }}
+                optional: true
           {{- end }}
           securityContext:
             # The default seccomp profiles forbid io_uring. Only process 1 stays root.
@@ -110,6 +116,10 @@ spec:
             - {name: data, mountPath: /var/lib/qbd-data, mountPropagation: HostToContainer}
             # The node's fstab says whether that drive is still missing. It may not exist.
             - {name: node-etc, mountPath: /run/node-etc, readOnly: true}
+            - {name: backup-secrets, mountPath: /etc/qbd-backup, readOnly: true}
+            {{- if $backup.nodeDirectory }}
+            - {name: backups, mountPath: /mnt/backups, mountPropagation: HostToContainer}
+            {{- end }}
             - {name: templates, mountPath: /etc/qbd-pod, readOnly: true}
             {{- end }}
       volumes:
@@ -126,6 +136,22 @@ spec:
           hostPath: {path: {{ quote .Values.storage.directory }}, type: DirectoryOrCreate}
         - name: node-etc
           hostPath: {path: /etc, type: Directory}
+        # Volumes must work without backups, so no pod waits for these Secrets or for a share.
+        - name: backup-secrets
+          projected:
+            sources:
+              {{- range $entry, $name := dict "key" $backup.keySecret "ca.crt" $backup.caSecret }}
+              {{- if $name }}
+              - secret:
+                  name: {{ quote $name }}
+                  optional: true
+                  items: [{key: {{ $entry }}, path: {{ $entry }}}]
+              {{- end }}
+              {{- end }}
+        {{- with $backup.nodeDirectory }}
+        - name: backups
+          hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}
+        {{- end }}
         - name: templates
           configMap: {name: qbd-pod-templates}
         {{- end }}

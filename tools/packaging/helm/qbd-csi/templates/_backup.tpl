@@ -1,0 +1,35 @@
+{{/*
+SPDX-License-Identifier: Apache-2.0
+The values `backup` as a file for `qbd config apply`. It is empty without a target.
+*/}}
+{{- define "qbd-csi.backupConfig" -}}
+{{- $b := .Values.backup | default dict }}
+{{- if $b.target }}
+{{- if not (include "qbd-csi.inPods" .) }}
+{{- fail "backup.target is for qbd in pods. In an outside cluster, set default-schedule." }}
+{{- end }}
+{{- if and (hasPrefix "s3://" $b.target) (not $b.keySecret) (not $b.noEncryption) }}
+{{- fail "A target in S3 needs backup.keySecret, or backup.noEncryption=true." }}
+{{- end }}
+{{- if and $b.keySecret $b.noEncryption }}
+{{- fail "Set only one of backup.keySecret and backup.noEncryption." }}
+{{- end }}
+{{- if and (hasPrefix "/" $b.target) (not $b.nodeDirectory) }}
+{{- fail "A target in /mnt/backups needs backup.nodeDirectory." }}
+{{- end }}
+
+{{- $shared := dict "target" $b.target }}
+{{- if $b.keySecret }}
+{{- $_ := set $shared "key_file" "/etc/qbd-backup/key" }}
+{{- else if hasPrefix "s3://" $b.target }}
+{{- $_ := set $shared "no_encryption" true }}
+{{- end }}
+
+{{- $templates := dict }}
+{{- range $name, $schedule := merge (dict "backup" $b.schedule) $b.otherSchedules }}
+{{- $_ := set $templates $name (merge (deepCopy $shared) $schedule) }}
+{{- end }}
+{{- $settings := dict "default-schedule" "backup" }}
+{{- dict "version" 1 "templates" $templates "settings" $settings | toJson }}
+{{- end }}
+{{- end }}
