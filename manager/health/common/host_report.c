@@ -2,6 +2,7 @@
 /* See host_report.h. A host is not trusted, so only the known fields are copied. */
 #include "manager/health/common/host_report.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/rpc/findings.h"
@@ -23,7 +24,7 @@ static const char *known_state(const char *state)
 /* The text is shown on an operator's terminal. */
 static void copy_printable(char to[FINDING_TEXT_BYTES], const json_t *from, const char *key)
 {
-    text_set(to, json_text(from, key), FINDING_TEXT_BYTES);
+    snprintf(to, FINDING_TEXT_BYTES, "%s", json_text(from, key));
     for (char *c = to; *c; c++)
         if (*c < ' ' || *c > '~')
             *c = '?';

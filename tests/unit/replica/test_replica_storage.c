@@ -56,7 +56,7 @@ TEST(each_deleted_file_stops_the_votes_but_not_the_peers)
         rr_run(rr, NOTICED_NS);
         assert_true(frontend->closed);
         expect_no_vote(rr);
-        assert_int_equal(count_in_status(rr, "/proc/4711/fd"), 1);
+        assert_int_equal(count_in_status(rr, "/proc/4711/fd"), 2); /* With commands, and actions. */
         struct rr_probe *peer = rr_greet(rr, ROLE_REPLICA);
         rr_say(peer,
                (struct msg){.type = MSG_CATCHUP, .cookie = 1, .u.catchup.max_bytes = 1u << 20});
