@@ -249,25 +249,38 @@ static int clear(const struct disk *d, struct why *why)
 /* ---- formatting ---- */
 
 #define PREZEROED "assume_storage_prezeroed"
+/* No program may discard the device, because that would remove the marker. Zeroes in the inode
+ * tables and the journal would take space on every replica. Neither needs them: the device has no
+ * old journal, and ext4 records which inodes were never used. */
+#define EXT4_EXTENDED "-Enodiscard,lazy_itable_init=1,lazy_journal_init=1"
+/* mkfs.xfs fills its log with zeroes. Above this size of the device, it would choose a larger log,
+ * of up to 2 GiB. */
+#define XFS_LOG_OPTION "-lsize=128m"
+#define XFS_LOG_DEVICE_BYTES (UINT64_C(256) << 30)
 
-/* Neither program may discard the device, because that would remove the marker. ext4 would
- * otherwise write zeroes to its inode tables, which take space on every replica. An encrypted
- * device needs those zeroes, and mkfs.xfs must not search its random bytes for signatures. */
-static int run_mkfs(const struct format_request *r, struct why *why)
+/* It must not search the random bytes of an encrypted device for signatures. */
+static int make_xfs(const struct disk *d, struct why *why)
 {
-    const char *extended = r->ciphertext ? "-Enodiscard" : "-Enodiscard," PREZEROED "=1";
-    const char *xfs[] = {"mkfs.xfs", r->ciphertext ? "-qf" : "-q", "-K", r->device, NULL};
-    const char *ext4[] = {"mkfs.ext4", extended,       "-q",      "-b4096",
+    const struct format_request *r = d->request;
+    const char *argv[] = {"mkfs.xfs", r->ciphertext ? "-qf" : "-q", "-K", r->device, NULL, NULL};
+    if (d->size_bytes > XFS_LOG_DEVICE_BYTES) {
+        argv[3] = XFS_LOG_OPTION;
+        argv[4] = r->device;
+    }
+    return program_run(argv, why) == 0 ? 0 : -EIO;
+}
+
+static int make_ext4(const struct format_request *r, struct why *why)
+{
+    const char *extended = r->ciphertext ? EXT4_EXTENDED : EXT4_EXTENDED "," PREZEROED "=1";
+    const char *argv[] = {"mkfs.ext4", extended,       "-q",      "-b4096",
                           "-m0",       "-eremount-ro", r->device, NULL};
 
-    if (strcmp(r->type, "xfs") == 0)
-        return program_run(xfs, why) == 0 ? 0 : -EIO;
-
     /* Before version 1.47, mkfs.ext4 refuses this option by its name, and writes nothing. */
-    int status = program_run(ext4, why);
+    int status = program_run(argv, why);
     if (status > 0 && strstr(why->text, PREZEROED)) {
-        ext4[1] = "-Enodiscard";
-        status = program_run(ext4, why);
+        argv[1] = EXT4_EXTENDED;
+        status = program_run(argv, why);
     }
     return status == 0 ? 0 : -EIO;
 }
@@ -292,7 +305,7 @@ static int create(struct disk *d, struct why *why)
     /* mkfs needs exclusive access to the device. */
     program_close(d->fd);
     d->fd = -1;
-    err = run_mkfs(d->request, why);
+    err = strcmp(d->request->type, "xfs") == 0 ? make_xfs(d, why) : make_ext4(d->request, why);
     return err ? err : open_disk(d, why);
 }
 
