@@ -18,10 +18,20 @@
 #define TOKEN_BYTES 8192u
 #define PATH_BYTES 2048u
 #define TEMPLATE_BYTES 65536u
+#define REPLY_MAX_MIB 16u /* Kubernetes stores no object of more than 1.5 MiB. */
+#define LIST_MAX_MIB 128u
+#define PAGE_ITEMS 500u
+#define PAGES_MAX 1000u
 
 struct request {
     const char *method, *content_type, *body;
     char path[PATH_BYTES];
+    size_t reply_bytes; /* How much of the reply has arrived. */
+};
+
+struct download {
+    struct request *request;
+    FILE *stream;
 };
 
 int kube_open(struct kube *k, struct why *why)
@@ -52,7 +62,15 @@ void kube_close(struct kube *k)
 
 /* ---- requests ---- */
 
-static CURLcode transfer(struct kube *k, const struct request *rq, const char *token, FILE *reply)
+/* A short result makes libcurl end the transfer. */
+static size_t store_reply(char *data, size_t size, size_t n, void *user)
+{
+    struct download *d = user;
+    d->request->reply_bytes += size * n;
+    return d->request->reply_bytes > REPLY_MAX_MIB << 20 ? 0 : fwrite(data, size, n, d->stream);
+}
+
+static CURLcode transfer(struct kube *k, struct request *rq, const char *token, FILE *reply)
 {
     char url[sizeof k->server + PATH_BYTES], authority[PATH_MAX];
     snprintf(url, sizeof url, "%s%s", k->server, rq->path);
@@ -65,7 +83,9 @@ static CURLcode transfer(struct kube *k, const struct request *rq, const char *t
     curl_easy_setopt(curl, CURLOPT_HTTPHEADER, &header);
     if (rq->body)
         curl_easy_setopt(curl, CURLOPT_POSTFIELDS, rq->body);
-    curl_easy_setopt(curl, CURLOPT_WRITEDATA, reply);
+    struct download download = {rq, reply};
+    curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, store_reply);
+    curl_easy_setopt(curl, CURLOPT_WRITEDATA, &download);
 
     curl_easy_setopt(curl, CURLOPT_HTTPAUTH, CURLAUTH_BEARER);
     curl_easy_setopt(curl, CURLOPT_XOAUTH2_BEARER, token);
@@ -86,7 +106,7 @@ static CURLcode transfer(struct kube *k, const struct request *rq, const char *t
     return result;
 }
 
-static json_t *send_request(struct kube *k, const struct request *rq, struct why *why)
+static json_t *send_request(struct kube *k, struct request *rq, struct why *why)
 {
     /* kubelet replaces the token before it expires. */
     char token[TOKEN_BYTES];
@@ -108,7 +128,10 @@ static json_t *send_request(struct kube *k, const struct request *rq, struct why
 
     if (reply && k->status / 100 == 2)
         return reply;
-    if (result != CURLE_OK)
+    if (rq->reply_bytes > REPLY_MAX_MIB << 20)
+        why_set(why, "the Kubernetes API answers %s %.300s with more than %u MiB", rq->method,
+                rq->path, REPLY_MAX_MIB);
+    else if (result != CURLE_OK)
         why_set(why, "the Kubernetes API at %s does not answer: %s", k->server,
                 curl_easy_strerror(result));
     else
@@ -116,6 +139,69 @@ static json_t *send_request(struct kube *k, const struct request *rq, struct why
                 rq->path, k->status, json_text(reply, "message"));
     json_decref(reply);
     return NULL;
+}
+
+/* After the API's version, a path has pairs of a resource and a name. A list lacks the last name.
+ */
+static bool is_list(const char *path)
+{
+    size_t n_segments = 0;
+    for (const char *p = path; *p && *p != '?'; p++)
+        n_segments += *p == '/';
+
+    bool has_group = strncmp(path, "/apis/", strlen("/apis/")) == 0;
+    size_t n_prefix = has_group ? 3 : 2;
+    return n_segments > n_prefix && (n_segments - n_prefix) % 2 == 1;
+}
+
+/* `token` is "" for the first page. It adds the size of the reply to *total_bytes. */
+static json_t *get_page(struct kube *k, const struct request *list, const char *token,
+                        size_t *total_bytes, struct why *why)
+{
+    struct request rq = *list;
+    char *escaped = curl_easy_escape(k->curl, token, 0);
+    if (!escaped)
+        must_fail();
+    int len = snprintf(rq.path, sizeof rq.path, "%s%climit=%u%s%s", list->path,
+                       strchr(list->path, '?') ? '&' : '?', PAGE_ITEMS, *token ? "&continue=" : "",
+                       escaped);
+    curl_free(escaped);
+    if (len >= (int)sizeof rq.path) {
+        why_set(why, "the Kubernetes API continues %.300s with a token that is too long",
+                list->path);
+        return NULL;
+    }
+
+    json_t *page = send_request(k, &rq, why);
+    *total_bytes += rq.reply_bytes;
+    return page;
+}
+
+/* Returns the first page with the items of all pages, which show one moment. It never returns a
+ * part of a list, because a caller would take the missing objects for deleted. */
+static json_t *get_list(struct kube *k, const struct request *rq, struct why *why)
+{
+    size_t total_bytes = 0;
+    json_auto_t *list = get_page(k, rq, "", &total_bytes, why);
+
+    for (unsigned n_pages = 1; kube_text(list, "metadata.continue")[0]; n_pages++) {
+        if (n_pages == PAGES_MAX || total_bytes > LIST_MAX_MIB << 20) {
+            why_set(why, "the Kubernetes API lists more than %u pages or %u MiB for %.300s",
+                    PAGES_MAX, LIST_MAX_MIB, rq->path);
+            return NULL;
+        }
+
+        json_auto_t *page =
+            get_page(k, rq, kube_text(list, "metadata.continue"), &total_bytes, why);
+        if (!page)
+            return NULL;
+        if (!json_is_array(json_object_get(list, "items")))
+            json_object_set_new(list, "items", json_array());
+        json_array_extend(json_object_get(list, "items"), json_object_get(page, "items"));
+        json_put_text(json_object_get(list, "metadata"), "continue",
+                      kube_text(page, "metadata.continue"));
+    }
+    return json_incref(list);
 }
 
 json_t *kube_call(struct kube *k, const char *method, json_t *body, struct why *why,
@@ -126,7 +212,7 @@ json_t *kube_call(struct kube *k, const char *method, json_t *body, struct why *
         must_fail();
     json_decref(body);
 
-    struct request rq = {method, "Content-Type: application/json", text, ""};
+    struct request rq = {method, "Content-Type: application/json", text, "", 0};
     if (strcmp(method, "PATCH") == 0)
         rq.content_type = "Content-Type: application/merge-patch+json";
 
@@ -135,14 +221,15 @@ json_t *kube_call(struct kube *k, const char *method, json_t *body, struct why *
     vsnprintf(rq.path, sizeof rq.path, path_format, arguments);
     va_end(arguments);
 
-    json_t *reply = send_request(k, &rq, why);
+    bool has_pages = strcmp(method, "GET") == 0 && is_list(rq.path);
+    json_t *reply = has_pages ? get_list(k, &rq, why) : send_request(k, &rq, why);
     free(text);
     return reply;
 }
 
 json_t *kube_apply(struct kube *k, const char *yaml, struct why *why, const char *path_format, ...)
 {
-    struct request rq = {"PATCH", "Content-Type: application/apply-patch+yaml", yaml, ""};
+    struct request rq = {"PATCH", "Content-Type: application/apply-patch+yaml", yaml, "", 0};
     char path[PATH_BYTES / 2];
 
     va_list arguments;

@@ -2,7 +2,8 @@
 /* A client of the Kubernetes API, for a program that runs in a pod with a service account. It finds
  * the server and its credentials as "Accessing the Kubernetes API from a Pod" describes.
  *
- * Each request has a time limit, and none is repeated. One thread at a time may use a client. */
+ * Each request has a limit on its time and on its reply, and none is repeated. One thread at a time
+ * may use a client. */
 #ifndef QBD_TOOLS_LIB_KUBERNETES_KUBE_H
 #define QBD_TOOLS_LIB_KUBERNETES_KUBE_H
 
@@ -28,7 +29,8 @@ MUST_USE int kube_open(struct kube *k, struct why *why);
 void kube_close(struct kube *k);
 
 /* Sends a request, and takes the reference to `body`, which may be NULL. The body of a PATCH is a
- * JSON merge patch. Returns the reply, which the caller owns, or NULL. */
+ * JSON merge patch. A list is read in pages, and returned whole. Returns the reply, which the
+ * caller owns, or NULL. */
 json_t *kube_call(struct kube *k, const char *method, json_t *body, struct why *why,
                   const char *path_format, ...) PRINTF_LIKE(5, 6);
 /* Creates the object at that path, or sets the given fields of it ("Server-Side Apply"). A field
