@@ -16,6 +16,7 @@ COLLECTIONS = {
     "volume": VOLUMES,
     "claim": f"/api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims",
     "policy": POLICIES,
+    "nodes": f"/api/v1/namespaces/{NAMESPACE}/configmaps",
     "service": f"/api/v1/namespaces/{NAMESPACE}/services",
     "pods": f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets",
 }

@@ -9,6 +9,7 @@ from qbdtest import require, say
 
 VOLUMES = "/api/v1/persistentvolumes"
 ATTACHMENTS = "/apis/storage.k8s.io/v1/volumeattachments"
+NODE_ID = "csi.alpha.kubernetes.io/node-id"
 RESERVED = "csi.storage.k8s.io/"
 UNITS = {"Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30}
 MODES = {
@@ -112,7 +113,9 @@ class Sidecars:
 
     def attach(self, attachment, volume):
         path, source = f"{ATTACHMENTS}/{attachment['metadata']['name']}", volume["spec"]["csi"]
-        self.k.expect("PATCH", path, {"metadata": {"finalizers": ["external-attacher/csi-qbd"]}})
+        metadata = {"finalizers": ["external-attacher/csi-qbd"]}
+        metadata["annotations"] = {NODE_ID: self.node_id(attachment)}
+        self.k.expect("PATCH", path, {"metadata": metadata})
         context = self.controller.ControllerPublishVolume(
             volume_id=source["volumeHandle"],
             node_id=self.node_id(attachment),

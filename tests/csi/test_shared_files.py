@@ -11,13 +11,14 @@ The claim has XFS and gets another device on each node, which is the hardest cas
 Each move also changes the address from which the server sees a node.
 """
 import concurrent.futures
+import hashlib
 import socket
 import threading
 
 import kube
 
 import shares
-from csitest import CallError, Client, mount
+from csitest import DRIVER_NAME, CallError, Client, mount
 from guide_steps import shell
 from hosts import Host
 from kubelet_vm import DRIVER_IMAGE
@@ -44,11 +45,12 @@ while n=$((n + 1)); do
     usleep 500000
 done | nc $0 $1
 """
-# It is root in its container, so it can use a low source port.
+# It is root in its container, so it can use a low source port. It also tries to avoid the relay.
 ATTACKER = """
 trap exit TERM
 while sleep 1; do
     timeout 5 nfs-cat "nfs://$0//secret?version=4&nfsport=7449" 2>/dev/null || echo refused
+    timeout 5 nfs-cat "nfs://$1//secret?version=4&nfsport=2050" 2>/dev/null | sed s/pass/bypassed/
 done
 """
 
@@ -121,6 +123,15 @@ class Rig(Kubernetes):
     def address(self):
         return shares.server_objects(self.k, self.share)["service"]["spec"]["clusterIP"]
 
+    def context(self, node):
+        attachments = (a for a in self.k.get(ATTACHMENTS)["items"] if a["status"]["attached"])
+        contexts = (
+            a["status"]["attachmentMetadata"]
+            for a in attachments
+            if a["spec"]["nodeName"] == node.name
+        )
+        return next(context for context in contexts if context.get("share") == self.share)
+
     def wait_for_server(self, node):
         def runs():
             status, pod = self.k.call("GET", self.server_pod())
@@ -180,6 +191,13 @@ def pods_share_a_claim(rig):
     rig.first.sh(f"echo password >{MOUNT}/secret")
     rig.require_locks()
 
+    # The server records its clients on the volume, under the names that they have sent.
+    records = rig.first.sh(f"find {MOUNT}/.qbd-nfs; cat /proc/self/mountstats").stdout
+    records += rig.second.sh("cat /var/log/pods/qbd-nfs*/nfs/0.log; dmesg").stdout
+    for node in rig.nodes:
+        identity, secret = rig.context(node)["machineName"].rsplit("-", 1)
+        require(identity in records and secret not in records, f"{node.name}: {records}")
+
 
 def server_is_fenced_while_it_serves(rig):
     """Both pods still have their connections to it, and must get none of its I/O errors."""
@@ -198,10 +216,13 @@ def server_is_fenced_while_it_serves(rig):
 
 
 def other_pods_cannot_read(rig):
-    """Without the policy they can, which shows that their client works."""
+    """No policy is enforced. They can read once a mount of 0.4 opens the share, so they work."""
+    rig.enforces = False
+    rig.wait("no policy is enforced", lambda: True)
+    server = rig.k.get(rig.server_pod())["status"]["podIP"]
     for node in rig.nodes:
         container = {"name": "main", "image": DRIVER_IMAGE}
-        container["command"] = ["bash", "-c", ATTACKER, rig.address()]
+        container["command"] = ["bash", "-c", ATTACKER, rig.address(), server]
         spec = {"nodeName": node.name, "containers": [container]}
         metadata = {"name": f"attacker-{node.name}"}
         rig.k.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
@@ -212,8 +233,25 @@ def other_pods_cannot_read(rig):
 
     rig.wait("both attackers have tried", lambda: all(o.count("refused") >= 2 for o in outputs()))
     require(not any("password" in o for o in outputs()), f"a pod has read the claim: {outputs()}")
-    rig.enforces = False
-    rig.wait("they read it without the policy", lambda: all("password" in o for o in outputs()))
+    require(not any("bypassed" in o for o in outputs()), "nfs-ganesha serves a pod directly")
+    rig.second.sh("grep 'first call has no secret' /var/log/pods/qbd-nfs*/nfs/0.log")
+
+    # The controller is given an attachment as version 0.4 has left it, of a node that is gone.
+    name = "csi-" + hashlib.sha256(f"{rig.share}{DRIVER_NAME}old".encode()).hexdigest()
+    source = {"persistentVolumeName": rig.k.get(CLAIM)["spec"]["volumeName"]}
+    old = {"apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment"}
+    old["spec"] = {"attacher": DRIVER_NAME, "nodeName": "old", "source": source}
+    status = {"attached": True, "attachmentMetadata": {"server": rig.address(), "share": rig.share}}
+    rig.k.create(old | {"metadata": {"name": name}})
+    rig.k.expect("PATCH", f"{ATTACHMENTS}/{name}/status", {"status": status})
+    rig.wait("they read an open share", lambda: all("password" in o for o in outputs()))
+
+    rig.k.expect("DELETE", f"{ATTACHMENTS}/{name}")
+    rig.wait(
+        "they are refused again",
+        lambda: all(o.rpartition("password")[2].count("refused") >= 3 for o in outputs()),
+    )
+    rig.wait_for_writes("meanwhile")
     rig.enforces = True
     for node in rig.nodes:
         rig.k.expect("DELETE", f"{PODS}/attacker-{node.name}")
@@ -237,7 +275,7 @@ def plugin_works_without_the_server(rig):
     request = {
         "volume_id": rig.share,
         "volume_capability": mount("xfs", "MULTI_NODE_MULTI_WRITER"),
-        "publish_context": {"server": rig.address()},
+        "publish_context": rig.context(node),
     }
     path = "/var/lib/kubelet/reader"
     for _ in range(2):
@@ -307,8 +345,8 @@ def claim_is_deleted(rig):
 STEPS = [
     nodes_start,
     pods_share_a_claim,
-    server_is_fenced_while_it_serves,
     other_pods_cannot_read,
+    server_is_fenced_while_it_serves,
     claim_grows,
     plugin_works_without_the_server,
     server_starts_on_the_other_node,

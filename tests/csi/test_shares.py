@@ -7,6 +7,10 @@ VolumeAttachments itself, and the servers' pods stay pending. csi/shared_files r
 """
 import copy
 import hashlib
+import http.server
+import json
+import ssl
+import threading
 
 import yaml
 
@@ -17,7 +21,7 @@ from csitest import DRIVER_NAME, CallError, Driver, block, mount
 from hosts import Host
 from qbdtest import MIB, main, require, run, say, wait_until
 from shares import COLLECTIONS, NAMESPACE
-from sidecars import ATTACHMENTS, VOLUMES
+from sidecars import ATTACHMENTS, NODE_ID, VOLUMES
 
 MANY = mount(mode="MULTI_NODE_MULTI_WRITER")
 CONTROLLERS = ["persistentvolume-binder", "pvc-protection", "pv-protection", *shares.CONTROLLERS]
@@ -56,6 +60,7 @@ class Rig:
             }
             self.k.create(node)
         self.share = self.address = None
+        self.contexts = {}  # The last publish_context of each node.
 
     def create(self, name, **fields):
         fields.setdefault("volume_capabilities", [mount(), MANY])
@@ -78,27 +83,33 @@ class Rig:
     def attachment(self, node):
         return "csi-" + hashlib.sha256(f"{self.share}{DRIVER_NAME}{node}".encode()).hexdigest()
 
-    def request(self, node):
+    def request(self, node, node_id=None):
         """Kubernetes creates the attachment before the attacher calls the driver."""
         spec = {"attacher": DRIVER_NAME, "nodeName": node}
         spec["source"] = {"persistentVolumeName": "user"}
         metadata = {"name": self.attachment(node), "finalizers": ["external-attacher/csi-qbd"]}
+        metadata["annotations"] = {NODE_ID: node_id or f"host-{node}"}
         kind = {"apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment"}
         self.k.create(kind | {"metadata": metadata, "spec": spec})
 
     def publish(self, node):
         def attempt():
             try:
-                fields = {"volume_id": self.share, "node_id": "any", "volume_capability": MANY}
+                fields = {"volume_id": self.share, "volume_capability": MANY}
+                fields["node_id"] = f"host-{node}"
                 return dict(self.csi.ControllerPublishVolume(**fields).publish_context)
             except CallError as e:
                 require("is still being deleted" in e.message, str(e))
                 return None
 
         context = wait_until("the previous server is gone", attempt, 60, 0.2)
+        self.store(node, context)
+        return context.get("address")
+
+    def store(self, node, context):
+        self.contexts[node] = context
         status = {"attached": True, "attachmentMetadata": context}
         self.k.expect("PATCH", f"{ATTACHMENTS}/{self.attachment(node)}/status", {"status": status})
-        return context["server"]
 
     def unpublish(self, node, calls=2):
         path = f"{ATTACHMENTS}/{self.attachment(node)}"
@@ -115,6 +126,23 @@ class Rig:
         require(all(rule.get("from") for rule in rules), f"a rule admits everyone: {rules}")
         found = {peer["ipBlock"]["cidr"] for rule in rules for peer in rule["from"]}
         require(found == set().union(*(NODES[n][2] for n in nodes)), f"{nodes} have {found}")
+
+    def require_listed(self, *nodes, is_open=False):
+        """Checks the server's list of secrets, and what the attacher and the monitor see."""
+        names = [self.contexts[node].get("machineName") for node in nodes]
+        lines = [hashlib.sha256(name.encode()).hexdigest() if name else "any" for name in names]
+        listed = self.objects()["nodes"]
+        require(sorted(listed["data"]["nodes"].split()) == sorted(set(lines)), listed)
+        require((listed["metadata"]["labels"]["csi.qbd/access"] == "open") == is_open, listed)
+
+        first = self.csi.ListVolumes(max_entries=1)
+        (entry,) = self.csi.ListVolumes(starting_token=first.next_token).entries
+        require(entry.volume.volume_id == self.share, entry)
+        require(not first.entries[0].status.published_node_ids, first)
+        for status in entry.status, self.csi.ControllerGetVolume(volume_id=self.share).status:
+            require(set(status.published_node_ids) == {f"host-{n}" for n in nodes}, status)
+            condition = status.volume_condition
+            require(condition.abnormal == ("qbd 0.4" in condition.message) == is_open, status)
 
     def wait_for_server(self, what, condition=lambda objects: True):
         def is_whole():
@@ -205,6 +233,88 @@ def policy_admits_only_the_nodes_with_the_claim(rig):
     rig.require_admitted("plain")
 
 
+def each_node_has_its_own_secret(rig):
+    rig.require_listed("plain")
+    old = rig.contexts["flannel"]
+    require("server" not in old, "a node plugin of 0.4 would mount without the secret")
+    rig.request("flannel")
+    rig.publish("flannel")
+    require(rig.contexts["flannel"] == old, "a mount that has remained would be locked out")
+    rig.require_listed("plain", "flannel")
+
+    pod = rig.k.get(f"{shares.SERVER_PODS}/qbd-{rig.share}-0")
+    version = rig.objects()["nodes"]["metadata"]["resourceVersion"]
+    require(pod["metadata"]["annotations"]["csi.qbd/nodes-version"] == version, pod)
+
+    rig.request("hostile", "host-plain")
+    fields = {"volume_id": rig.share, "node_id": "host-plain", "volume_capability": MANY}
+    message = rig.csi.refuses("FAILED_PRECONDITION", "ControllerPublishVolume", **fields)
+    require("both claim" in message, message)
+    for node in "hostile", "flannel":
+        rig.unpublish(node)
+    rig.require_listed("plain")
+
+
+def old_mount_keeps_the_share_open(rig):
+    old = {"server": rig.address, "share": rig.share}
+    rig.request("silent")
+    rig.store("silent", old)
+    rig.publish("silent")
+    require(rig.contexts["silent"] == old, f"its kernel cannot send {rig.contexts['silent']}")
+    rig.wait_for_server("the share is open", lambda o: "any" in o["nodes"]["data"]["nodes"])
+    rig.require_listed("plain", "silent", is_open=True)
+
+    rig.unpublish("silent")
+    rig.require_listed("plain")
+
+
+def long_list_is_read_whole(rig):
+    """The attachments of another driver fill the first page."""
+    other = {"apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment"}
+    other["spec"] = {"attacher": "other", "nodeName": "a", "source": {"persistentVolumeName": "a"}}
+    for i in range(510):
+        rig.k.create(other | {"metadata": {"name": f"a{i}", "labels": {"other": "true"}}})
+    rig.require_listed("plain")
+    rig.k.expect("DELETE", f"{ATTACHMENTS}?labelSelector=other")
+
+
+def faulty_api_server_gives_no_list(rig):
+    class Handler(http.server.BaseHTTPRequestHandler):
+        protocol_version, wbufsize, disable_nagle_algorithm = "HTTP/1.1", -1, True
+
+        def do_GET(self):
+            status, reply = server.answer(self.path)
+            body = json.dumps(reply).encode()
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, *_):
+            pass
+
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    server.answer, server.handle_error = lambda path: (500, {}), lambda *_: None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(rig.k.cert, rig.k.key)
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+
+    env = rig.csi.env | {"KUBERNETES_SERVICE_PORT": str(server.server_port)}
+    csi = Driver(rig.test, "controller", *rig.csi.argv[4:], env=env)
+    page = {"items": [], "metadata": {"continue": "a&b"}}
+    for server.answer, words in [
+        (lambda path: (200, {"items": [], "padding": "x" * 17 * MIB}), "more than 16 MiB"),
+        (lambda path: (200, page), "more than 1000 pages"),
+        (lambda path: (410, {}) if path.endswith("=a%26b") else (200, page), "status 410"),
+        (lambda path: (200, {"metadata": {"continue": "x" * 3000}}), "too long"),
+    ]:
+        message = csi.refuses("UNAVAILABLE", "ListVolumes")
+        require(words in message, message)
+    csi.stop()
+    server.shutdown()
+
+
 def server_outlives_the_unpublishing_of_its_node(rig):
     """The server's node may have a pod with the claim too. Its volume must then not be fenced."""
     inner = {"volume_id": rig.share.removeprefix("nfs-"), "node_id": rig.host.name}
@@ -217,7 +327,7 @@ def server_outlives_the_unpublishing_of_its_node(rig):
 
 def deleted_objects_come_back(rig):
     """All objects at once stand for a deleted namespace. The controller is down meanwhile."""
-    for keys in ["service", "policy", "pods"], ["claim"], ["volume"], list(COLLECTIONS):
+    for keys in ["service", "policy", "nodes", "pods"], ["claim"], ["volume"], list(COLLECTIONS):
         old = rig.objects()
         rig.csi.kill()
         for key in keys:
@@ -226,6 +336,7 @@ def deleted_objects_come_back(rig):
         new = rig.wait_for_server(f"{keys} are back")
         require(all(new[k]["metadata"]["uid"] != old[k]["metadata"]["uid"] for k in keys), new)
         rig.require_admitted("plain")
+        rig.require_listed("plain")
 
 
 def server_follows_the_size_and_the_chart(rig):
@@ -287,7 +398,7 @@ def controller_can_run_nothing_else(rig):
         collection = COLLECTIONS[key].replace(NAMESPACE, namespace)
         return rig.k.call("POST", f"{collection}?dryRun=All", obj, token)
 
-    for key in COLLECTIONS:
+    for key in COLLECTIONS.keys() - {"nodes"}:
         require(attempt(key)[0] == 201, f"the unchanged {key} is refused: {attempt(key)}")
     require(attempt("pods", namespace="qbd")[0] == 403, "it can run pods beside qbd's Secrets")
 
@@ -316,6 +427,15 @@ def controller_can_run_nothing_else(rig):
         status, reply = attempt(*change)
         require(status >= 400 and "qbd-csi-shares" in reply["message"], f"{change}: {reply}")
 
+    path = f"{shares.SERVER_PODS}/qbd-{rig.share}-0"
+    containers = rig.k.get(path)["spec"]["containers"]
+    containers[0]["image"] = "other"
+    for patch in {"spec": {"containers": containers}}, {"metadata": {"labels": {"a": "b"}}}:
+        status, reply = rig.k.call("PATCH", f"{path}?dryRun=All", patch, token)
+        require(status >= 400 and "only the annotations" in reply["message"], f"{patch}: {reply}")
+    path = f"/api/v1/namespaces/{NAMESPACE}/secrets/registry"
+    require(rig.k.call("GET", path, token=token)[0] == 403, "it can read other Secrets")
+
 
 def node_cannot_pose_as_a_server(rig):
     """The administrator's group stands for the right of every kubelet to create mirror pods."""
@@ -337,7 +457,8 @@ def node_plugin_checks_its_calls(rig):
     request = {"volume_id": rig.share, "volume_capability": MANY}
     node.NodeStageVolume(**request, staging_target_path=path)
     node.NodeExpandVolume(**request, volume_path=path)
-    for context in {}, {"server": "192.0.2.1,soft"}:
+    address = {"address": "192.0.2.1"}
+    for context in {}, {"server": "192.0.2.1,soft"}, address, address | {"machineName": "a"}:
         fields = request | {"target_path": path, "publish_context": context}
         node.refuses("INVALID_ARGUMENT", "NodePublishVolume", **fields)
     node.refuses("NOT_FOUND", "NodeGetVolumeStats", volume_id=rig.share, volume_path=path)
@@ -347,9 +468,11 @@ def node_plugin_checks_its_calls(rig):
 
 
 def server_ends_with_its_last_node(rig):
+    old_name = rig.contexts["plain"]["machineName"]
     rig.unpublish("plain")
     rig.request("plain")
     rig.address = rig.publish("plain")
+    require(rig.contexts["plain"]["machineName"] != old_name, "a new server has an old secret")
     rig.wait_for_server("a node that comes right after the last one gets a server")
 
     rig.unpublish("plain", calls=0)
@@ -379,6 +502,10 @@ def server_gets_the_key(rig):
 STEPS = [
     volume_is_ordinary,
     policy_admits_only_the_nodes_with_the_claim,
+    each_node_has_its_own_secret,
+    old_mount_keeps_the_share_open,
+    long_list_is_read_whole,
+    faulty_api_server_gives_no_list,
     server_outlives_the_unpublishing_of_its_node,
     deleted_objects_come_back,
     server_follows_the_size_and_the_chart,

@@ -24,6 +24,7 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS csi.proto registr
 
 # The gRPC server, the protocol and the Identity service.
 add_library(qbd_grpc STATIC call.c connection.c server.c service.c identity.c registration.c
+  machine_name.c nfs_call.c
   ${generated}/tools/csi/csi.pb-c.c ${generated}/tools/csi/registration.pb-c.c)
 target_include_directories(qbd_grpc SYSTEM PUBLIC ${generated})
 target_link_libraries(qbd_grpc PUBLIC qbd_tools_lib PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C)
@@ -39,5 +40,5 @@ if(NOT XFS_HEADER)
 endif()
 library(qbd_csi_node node USES qbd_grpc PkgConfig::UTIL_LINUX)
 
-add_executable(qbd-csi main.c nfs_relay.c)
+add_executable(qbd-csi main.c nfs_gate.c nfs_relay.c)
 target_link_libraries(qbd-csi PRIVATE qbd_csi_controller qbd_csi_node)

@@ -24,19 +24,21 @@
 #include "base/util/list.h"
 #include "base/util/must.h"
 #include "base/util/thread.h"
+#include "tools/csi/nfs_call.h"
+#include "tools/csi/nfs_gate.h"
 #include "tools/csi/service.h"
 
 #define GANESHA_PORT 2050
 #define BACKLOG 128
 #define BUFFER_BYTES (256u << 10)
+#define CALL_MAX_BYTES (4u << 20) /* The kernel writes at most 1 MiB with one call. */
 #define PROBE_BYTES 4096u
 #define PROBE_INTERVAL_MS 2000u
 #define STALL_MS 30000u /* A probe that takes so long makes the clients connect again. */
 #define DRAIN_MS 20000u /* kubelet kills the pod after 30 seconds. */
 #define PAUSE_MS 100u
 
-/* RFC 5531, sections 9 and 11. */
-#define LAST_FRAGMENT 0x80000000u
+/* RFC 5531, section 9. */
 enum { RPC_CALL = 0, RPC_REPLY = 1, RPC_ACCEPTED = 0, RPC_SUCCESS = 0 };
 
 /* RFC 8881, section 15.1. */
@@ -60,17 +62,19 @@ struct rpc_header {
 struct stream {
     int from_fd, to_fd;
     bool is_inside_record;
+    uint64_t record_bytes; /* The fragments of the present record so far, with their marks. */
     char buffer[BUFFER_BYTES];
 };
 
 struct connection {
     struct list link;
+    struct nfs_client *client;
     _Atomic int n_unanswered; /* The client's calls that the server has got. */
     struct stream from_client, from_server;
 };
 
 static struct {
-    const char *directory;
+    const char *directory, *nodes_path;
     _Atomic uint64_t probed_ms; /* When the last regular probe has ended. */
     _Atomic bool is_stopping;
 
@@ -183,8 +187,14 @@ static bool pass_fragment(struct connection *c, struct stream *s)
     if (!receive_all(s->from_fd, &mark, sizeof mark))
         return false;
 
+    size_t left_bytes = ntohl(mark) & ~NFS_LAST_FRAGMENT;
+    s->record_bytes = (s->is_inside_record ? s->record_bytes : 0) + sizeof mark + left_bytes;
+    if (s == &c->from_client && s->record_bytes > CALL_MAX_BYTES) {
+        nfs_gate_refuse(c->client, NFS_TOO_LARGE);
+        return false;
+    }
+
     /* The mark is sent together with the first bytes, which saves a packet. */
-    size_t left_bytes = ntohl(mark) & ~LAST_FRAGMENT;
     size_t bytes = min_u64(left_bytes, sizeof s->buffer - sizeof mark);
     memcpy(s->buffer, &mark, sizeof mark);
     if (!receive_all(s->from_fd, s->buffer + sizeof mark, bytes))
@@ -193,13 +203,15 @@ static bool pass_fragment(struct connection *c, struct stream *s)
     struct rpc_header header = {0};
     memcpy(&header, s->buffer + sizeof mark, min_u64(bytes, sizeof header));
     bool is_first = !s->is_inside_record;
-    s->is_inside_record = !(ntohl(mark) & LAST_FRAGMENT);
+    s->is_inside_record = !(ntohl(mark) & NFS_LAST_FRAGMENT);
 
     /* The server's callbacks and their replies go in the opposite directions. */
     bool is_call = is_first && s == &c->from_client && ntohl(header.message_type) == RPC_CALL;
     bool is_reply = is_first && s == &c->from_server && ntohl(header.message_type) == RPC_REPLY;
-    if (is_call)
+    if (is_call) {
+        nfs_call_hide_secret(s->buffer + sizeof mark, bytes);
         admit_call(c);
+    }
 
     /* If the file system has caused the error, the process ends before the client sees it. */
     if (is_reply && may_come_from_failed_mount(&header))
@@ -271,10 +283,9 @@ static bool connect_to_server(int fd)
 }
 
 /* A client connects again by itself, so a failure here only closes its connection. */
-static void *serve_connection(void *user)
+static void serve_admitted(struct connection *c)
 {
-    struct connection *c = user;
-    FILE_FD client_fd = c->from_client.from_fd;
+    int client_fd = c->from_client.from_fd;
     FILE_FD server_fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     c->from_client.to_fd = c->from_server.from_fd = server_fd;
     c->from_server.to_fd = client_fd;
@@ -284,23 +295,32 @@ static void *serve_connection(void *user)
     enable(client_fd, SOL_SOCKET, SO_KEEPALIVE);
     if (connect_to_server(server_fd))
         pass_both_directions(c);
+}
 
+static void free_connection(struct connection *c)
+{
+    nfs_gate_leave(c->client);
+    close(c->from_client.from_fd);
     free(c);
+}
+
+static void *serve_connection(void *user)
+{
+    struct connection *c = user;
+    if (nfs_gate_admit(c->client))
+        serve_admitted(c);
+
+    free_connection(c);
     return NULL;
 }
 
 /* ---- the listener ---- */
 
-union address {
-    struct sockaddr any;
-    struct sockaddr_in v4;
-    struct sockaddr_in6 v6;
-};
-
 /* One socket of IPv6 serves both families, but a kernel may lack IPv6. Returns it, or -1. */
 static int open_listener(void)
 {
-    union address address = {.v6 = {.sin6_family = AF_INET6, .sin6_port = htons(CSI_SHARE_PORT)}};
+    union nfs_address address = {
+        .v6 = {.sin6_family = AF_INET6, .sin6_port = htons(CSI_SHARE_PORT)}};
     int fd = socket(AF_INET6, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd >= 0) {
         setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &(int){0}, sizeof(int));
@@ -315,26 +335,24 @@ static int open_listener(void)
 
 static void accept_client(int listener_fd)
 {
-    union address peer = {0};
+    union nfs_address peer = {0};
     int fd = accept4(listener_fd, &peer.any, &(socklen_t){sizeof peer}, SOCK_CLOEXEC);
     if (fd < 0) {
         clock_sleep_ms(PAUSE_MS);
         return;
     }
 
-    /* The NetworkPolicy admits whole nodes, and only root on a node can use a low port. */
-    uint16_t port = ntohs(peer.any.sa_family == AF_INET ? peer.v4.sin_port : peer.v6.sin6_port);
-    if (port >= IPPORT_RESERVED) {
+    struct nfs_client *client = nfs_gate_enter(fd, &peer);
+    if (!client) {
         close(fd);
         return;
     }
 
     struct connection *c = must_calloc(1, sizeof *c);
+    c->client = client;
     c->from_client.from_fd = fd;
-    if (thread_start(serve_connection, c) < 0) {
-        close(fd);
-        free(c);
-    }
+    if (thread_start(serve_connection, c) < 0)
+        free_connection(c);
 }
 
 static void *accept_clients(void *listener_fd)
@@ -381,11 +399,13 @@ static void drain(void)
     clock_sleep_ms(PAUSE_MS);
 }
 
-/* Disconnects the clients whenever no probe has ended for STALL_MS. */
+/* Follows the list of nodes, and disconnects the clients whenever no probe has ended for STALL_MS.
+ */
 static void watch_until_signal(const sigset_t *signals)
 {
     uint64_t disconnected_ms = 0;
     while (sigtimedwait(signals, NULL, &(struct timespec){.tv_sec = 1}) < 0) {
+        nfs_gate_update(relay.nodes_path);
         if (clock_now_ms() < max_u64(relay.probed_ms, disconnected_ms) + STALL_MS)
             continue;
 
@@ -397,17 +417,27 @@ static void watch_until_signal(const sigset_t *signals)
 int nfs_relay_main(int argc, char **argv)
 {
     static const struct command_line line = {
-        .arguments = "DIRECTORY",
-        .arguments_max = 1,
+        .arguments = "DIRECTORY NODES",
+        .arguments_max = 2,
         .help = "Relay the connections of an NFS server. DIRECTORY is in the exported file system, "
-                "and gets a small file. Only the Helm chart runs this command."};
+                "and gets a small file. The file NODES lists the admitted nodes. Only the Helm "
+                "chart runs this command."};
     static char name[] = "qbd-csi relay";
     argv[0] = name;
-    relay.directory = options_parse(&line, argc, argv)[0];
-    if (!relay.directory)
-        options_fail("name a directory in the exported file system");
+    char **arguments = options_parse(&line, argc, argv);
+    if (!arguments[0] || !arguments[1])
+        options_fail("name a directory in the exported file system, and the list of nodes");
+    relay.directory = arguments[0];
+    relay.nodes_path = arguments[1];
 
     log_open(name, LOG_INFO);
+    int err = nfs_gate_update(relay.nodes_path);
+    if (err) {
+        log_error("cannot read the list of nodes %s: %s", relay.nodes_path, strerror(-err));
+        return EXIT_FAILURE;
+    }
+
+    file_raise_limit();
     end_if_mount_has_failed();
     relay.probed_ms = clock_now_ms();
 
@@ -417,7 +447,7 @@ int nfs_relay_main(int argc, char **argv)
     sigprocmask(SIG_BLOCK, &signals, NULL);
 
     int listener_fd = open_listener();
-    int err = listener_fd < 0 ? -errno : thread_start(probe_regularly, NULL);
+    err = listener_fd < 0 ? -errno : thread_start(probe_regularly, NULL);
     if (!err)
         err = thread_start(accept_clients, &listener_fd);
     if (err) {

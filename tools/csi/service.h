@@ -69,7 +69,11 @@ MUST_USE bool csi_snapshot_id_parse(const char *text, uint64_t *ret_volume,
 /* It is not the standard port of NFS. Any pod may have a volume of the type nfs, which its node
  * mounts from an admitted address. Such a volume cannot name a port. */
 #define CSI_SHARE_PORT 7449
-#define CSI_SHARE_SERVER "server" /* The key of the server's address in publish_context. */
+/* The keys of publish_context. A node gets the first two, or has got the last from version 0.4. The
+ * address has a new key so that a node plugin of 0.4 cannot mount without the secret. */
+#define CSI_SHARE_ADDRESS "address"
+#define CSI_SHARE_MACHINE_NAME "machineName"
+#define CSI_SHARE_OPEN_ADDRESS "server"
 #define CSI_SHARE_IS_NO_DEVICE "volume %s is a shared file system; use volumeMode: Filesystem"
 
 bool csi_is_share(const char *volume_id);

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/api/claim.h"
 #include "base/proto/draft.h"
 #include "base/proto/disk_class.h"
 #include "manager/health/health.h"
@@ -36,7 +37,7 @@ static int page_begin(struct grpc_call *call, int32_t max_entries, const char *t
     struct uuid snapshot;
     if (max_entries < 0)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT, "max_entries must not be negative");
-    if (*token && !csi_volume_id_parse(ret->after) &&
+    if (*token && !csi_volume_id_parse(csi_plain_id(ret->after)) &&
         !csi_snapshot_id_parse(ret->after, &volume, &snapshot))
         return grpc_fail(call, GRPC_ABORTED, "the starting_token is not valid; start without one");
     return 0;
@@ -94,6 +95,27 @@ static void describe_condition(struct grpc_call *call, const struct volume_info 
                       json_text_or(problem, "message", "too few of its disks answer"), advice.text);
 }
 
+/* `share` is a value of share_list_published(), or NULL. A fault of the volume comes first. */
+static void describe_share(struct grpc_call *call, json_t *share, Csi__V1__VolumeCondition *ret)
+{
+    const char *node = json_text_or(share, "open_for", NULL);
+    if (!node || ret->abnormal)
+        return;
+
+    ret->abnormal = true;
+    ret->message = grpc_text(call,
+                             "every pod that can reach the NFS server can read and change the "
+                             "files, because the node %s has mounted them with qbd 0.4; drain that "
+                             "node, or stop all its pods with this claim at the same time",
+                             node);
+}
+
+/* A share is published to the nodes that mount it, and its volume to the node of its server. */
+static json_t *nodes_of(struct grpc_call *call, const struct volume_info *v, json_t *share)
+{
+    return share ? json_object_get(share, "nodes") : controller_published_nodes(call, v);
+}
+
 int controller_get_volume(struct grpc_call *call,
                           const Csi__V1__ControllerGetVolumeRequest *request,
                           Csi__V1__ControllerGetVolumeResponse *response)
@@ -103,29 +125,37 @@ int controller_get_volume(struct grpc_call *call,
         controller_find(call, request->volume_id, &v) < 0 || controller_require_live(call, &v) < 0)
         return -1;
 
+    json_t *shares = NULL;
+    if (csi_is_share(request->volume_id) && !(shares = share_list_published(call)))
+        return -1;
+
     Csi__V1__ControllerGetVolumeResponse__VolumeStatus *status = GRPC_SET(call, response, status);
-    json_t *nodes = controller_published_nodes(call, &v), *node;
+    json_t *share = json_object_get(shares, request->volume_id);
+    json_t *nodes = nodes_of(call, &v, share), *node;
     size_t i;
     describe_volume(call, &v, GRPC_SET(call, response, volume));
     response->volume->volume_id = request->volume_id; /* That of a share has a prefix. */
     describe_condition(call, &v, GRPC_SET(call, status, volume_condition));
+    describe_share(call, share, status->volume_condition);
 
     json_array_foreach(nodes, i, node)
         GRPC_ADD_TEXT(call, status, published_node_ids, json_string_value(node));
     return 0;
 }
 
-static void add_volume(struct grpc_call *call, json_t *volume,
+static void add_volume(struct grpc_call *call, const struct row *row, json_t *share,
                        Csi__V1__ListVolumesResponse *response)
 {
     Csi__V1__ListVolumesResponse__Entry *entry = GRPC_ADD(call, response, entries);
     Csi__V1__ListVolumesResponse__VolumeStatus *status = GRPC_SET(call, entry, status);
-    struct volume_info v = controller_describe_volume(volume);
-    json_t *nodes = controller_published_nodes(call, &v), *node;
+    struct volume_info v = controller_describe_volume(row->json);
+    json_t *nodes = nodes_of(call, &v, share), *node;
     size_t i;
 
     describe_volume(call, &v, GRPC_SET(call, entry, volume));
+    entry->volume->volume_id = row->id;
     describe_condition(call, &v, GRPC_SET(call, status, volume_condition));
+    describe_share(call, share, status->volume_condition);
     json_array_foreach(nodes, i, node)
         GRPC_ADD_TEXT(call, status, published_node_ids, json_string_value(node));
 }
@@ -139,23 +169,30 @@ static json_t *get_volumes(struct grpc_call *call)
 int controller_list_volumes(struct grpc_call *call, const Csi__V1__ListVolumesRequest *request,
                             Csi__V1__ListVolumesResponse *response)
 {
-    json_t *volumes, *volume;
+    json_t *volumes, *volume, *shares;
     struct page page;
     size_t i;
     if (page_begin(call, request->max_entries, request->starting_token, &page) < 0 ||
-        !(volumes = get_volumes(call)))
+        !(volumes = get_volumes(call)) || !(shares = share_list_published(call)))
         return -1;
 
-    page_reserve(call, &page, json_array_size(volumes));
-    json_array_foreach(volumes, i, volume)
-        if (!controller_describe_volume(volume).is_deleted &&
-            !draft_has_name(answer_text(volume, "name")))
-            page_offer(&page,
-                       (struct row){grpc_text(call, "%s", answer_text(volume, "id")), volume});
+    /* The attacher publishes each attachment again whose volume_id and node the list lacks. */
+    page_reserve(call, &page, 2 * json_array_size(volumes));
+    json_array_foreach(volumes, i, volume) {
+        if (controller_describe_volume(volume).is_deleted ||
+            draft_has_name(answer_text(volume, "name")))
+            continue;
+
+        char *id = grpc_text(call, "%s", answer_text(volume, "id"));
+        char *share_id = grpc_text(call, CLAIM_SHARE_PREFIX "%s", id);
+        page_offer(&page, (struct row){id, volume});
+        if (json_object_get(shares, share_id))
+            page_offer(&page, (struct row){share_id, volume});
+    }
 
     response->next_token = page_end(call, &page);
     for (i = 0; i < page.n_rows; i++)
-        add_volume(call, page.rows[i].json, response);
+        add_volume(call, &page.rows[i], json_object_get(shares, page.rows[i].id), response);
     return 0;
 }
 

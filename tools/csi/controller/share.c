@@ -3,8 +3,8 @@
  * deletion has not begun. The attacher's calls only make that happen at once, and a thread repeats
  * it for all shares.
  *
- * The node_id of a call is not used, because a kubelet chooses its own. It can change no
- * VolumeAttachment. */
+ * A kubelet chooses its own node_id, so that only selects among the VolumeAttachments, which no
+ * kubelet can change. */
 #include "tools/csi/controller/share.h"
 
 #include <stdio.h>
@@ -13,10 +13,12 @@
 #include "base/log/log.h"
 #include "tools/csi/controller/attachments.h"
 #include "tools/csi/controller/controller.h"
+#include "tools/csi/controller/share_access.h"
 #include "tools/csi/controller/share_server.h"
 
 #define INTERVAL_S 10
 #define ID_KEY "share" /* In publish_context, and so in the status of a VolumeAttachment. */
+#define NODE_ID_KEY "csi.alpha.kubernetes.io/node-id" /* The attacher sets it before its call. */
 
 static struct {
     /* It is held from reading the attachments until the objects agree with them. */
@@ -43,19 +45,37 @@ static json_t *users_of(json_t *attachments, const char *id)
     return users;
 }
 
-/* Returns true if each node has got the server's address. The attacher repeats its calls for those
- * nodes every minute, and the thread already maintains their server. */
-static bool find_published_address(json_t *users, struct share_address *ret)
+static const char *node_id_of(json_t *attachment)
 {
-    json_t *user;
+    return json_text_or(kube_member(attachment, "metadata.annotations"), NODE_ID_KEY, "");
+}
+
+/* Returns the attachment that a call is about. If a kubelet has copied the id of another node, it
+ * must not get that node's secret. */
+static json_t *find_caller(struct grpc_call *call, json_t *users, const char *name,
+                           const char *node_id)
+{
+    json_t *user, *found = NULL;
     size_t i;
     json_array_foreach(users, i, user) {
-        const char *address = kube_text(user, "status.attachmentMetadata." CSI_SHARE_SERVER);
-        if (!*address)
-            return false;
-        snprintf(ret->s, sizeof ret->s, "%s", address);
+        if (strcmp(node_id_of(user), node_id) != 0)
+            continue;
+        if (found) {
+            grpc_fail(call, GRPC_FAILED_PRECONDITION,
+                      "the nodes %s and %s both claim to be the host %.80s, so volume %s is not "
+                      "published; see kubectl get csinodes -o yaml",
+                      kube_text(found, "spec.nodeName"), kube_text(user, "spec.nodeName"), node_id,
+                      name);
+            return NULL;
+        }
+        found = user;
     }
-    return true;
+
+    if (!found)
+        grpc_fail(call, GRPC_FAILED_PRECONDITION,
+                  "volume %s has no VolumeAttachment for %.80s, so it is not served there", name,
+                  node_id);
+    return found;
 }
 
 /* ---- calls ---- */
@@ -112,22 +132,29 @@ int share_publish(struct grpc_call *call, const Csi__V1__ControllerPublishVolume
         return -1;
 
     json_t *users = lock_users(call, id);
-    if (!users)
+    json_t *user = users ? find_caller(call, users, v.name, request->node_id) : NULL;
+    if (!user)
         return -1;
-    if (json_array_size(users) == 0)
-        return grpc_fail(call, GRPC_FAILED_PRECONDITION,
-                         "volume %s has no VolumeAttachment, so it gets no NFS server", v.name);
+
+    /* The node's kernel goes on without a secret for as long as it has one mount of the share. */
+    GRPC_PUT(call, response, publish_context, ID_KEY, id);
+    if (share_access_lacks_secret(user)) {
+        GRPC_PUT(call, response, publish_context, CSI_SHARE_OPEN_ADDRESS,
+                 share_access_address(user));
+        return 0;
+    }
 
     struct share_address address;
+    struct machine_name name;
     struct why why;
-    bool is_repetition = find_published_address(users, &address);
-    if (!is_repetition && share_server_apply(&shares.servers, id, users, &address, &why) < 0)
+    if (share_server_apply(&shares.servers, id, users, &address, &why) < 0 ||
+        share_access_name(&shares.servers.kube, user, id, &name, &why) < 0)
         return grpc_fail(call, GRPC_UNAVAILABLE, "volume %s has no NFS server yet: %s", v.name,
                          why.text);
 
     log_debug("volume %s is served at %s for %s", v.name, address.s, request->node_id);
-    GRPC_PUT(call, response, publish_context, CSI_SHARE_SERVER, address.s);
-    GRPC_PUT(call, response, publish_context, ID_KEY, id);
+    GRPC_PUT(call, response, publish_context, CSI_SHARE_ADDRESS, address.s);
+    GRPC_PUT(call, response, publish_context, CSI_SHARE_MACHINE_NAME, name.s);
     return 0;
 }
 
@@ -149,6 +176,38 @@ int share_unpublish(struct grpc_call *call, const char *id)
     int rc = json_array_size(users) ? share_server_admit(&shares.servers, id, users, &why)
                                     : remove_server(id, &why);
     return rc < 0 ? grpc_fail(call, GRPC_UNAVAILABLE, "volume %s: %s", id, why.text) : 0;
+}
+
+/* It has its own client, so that a list does not wait for the lock. */
+json_t *share_list_published(struct grpc_call *call)
+{
+    json_t *published = controller_keep(call, json_object()), *item;
+    if (!shares.servers.templates)
+        return published;
+
+    struct kube kube = {0};
+    struct why why;
+    json_auto_t *attachments = kube_open(&kube, &why) < 0 ? NULL : attachments_list(&kube, &why);
+    kube_close(&kube);
+    if (!attachments) {
+        grpc_fail(call, GRPC_UNAVAILABLE, "cannot list the nodes of shares: %s", why.text);
+        return NULL;
+    }
+
+    size_t i;
+    json_array_foreach(attachments, i, item) {
+        const char *id = kube_text(item, "status.attachmentMetadata." ID_KEY);
+        if (!csi_is_share(id) || !json_is_true(kube_member(item, "status.attached")))
+            continue;
+
+        if (!json_object_get(published, id))
+            json_object_set_new(published, id, json_pack("{s[]}", "nodes"));
+        json_t *share = json_object_get(published, id);
+        json_array_append_new(json_object_get(share, "nodes"), json_string(node_id_of(item)));
+        if (share_access_lacks_secret(item))
+            json_put_text(share, "open_for", kube_text(item, "spec.nodeName"));
+    }
+    return published;
 }
 
 /* ---- the thread ---- */

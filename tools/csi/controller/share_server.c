@@ -9,18 +9,17 @@
 
 #include "base/log/log.h"
 #include "base/util/must.h"
+#include "tools/csi/controller/share_access.h"
 #include "tools/csi/service.h"
 
-#define NAME_PREFIX "qbd-"
-#define NAMESPACE_SUFFIX "-nfs"
 #define VOLUMES "/api/v1/persistentvolumes"
-#define POD_PATH "/api/v1/namespaces/%s" NAMESPACE_SUFFIX "/pods/" NAME_PREFIX "%s-0"
+#define POD_PATH "/api/v1/namespaces/%s" SHARE_NAMESPACE_SUFFIX "/pods/" SHARE_NAME_PREFIX "%s-0"
 #define SHARE_LABEL "csi.qbd/share"
 #define NODE_ADDRESSES_MAX 16u /* A kubelet must not be able to make the policy too large. */
 
 /* The objects are created in this order, and deleted in the reverse order. The PersistentVolume
  * thus marks every server of which a part exists, and no pod runs without its policy. */
-enum part { PART_VOLUME, PART_CLAIM, PART_POLICY, PART_SERVICE, PART_PODS, N_PARTS };
+enum part { PART_VOLUME, PART_CLAIM, PART_POLICY, PART_NODES, PART_SERVICE, PART_PODS, N_PARTS };
 
 static const struct {
     const char *api, *resource; /* The template has the name of the resource. */
@@ -28,6 +27,7 @@ static const struct {
     [PART_VOLUME] = {"/api/v1", "persistentvolumes"},
     [PART_CLAIM] = {"/api/v1", "persistentvolumeclaims"},
     [PART_POLICY] = {"/apis/networking.k8s.io/v1", "networkpolicies"},
+    [PART_NODES] = {"/api/v1", "configmaps"},
     [PART_SERVICE] = {"/api/v1", "services"},
     [PART_PODS] = {"/apis/apps/v1", "statefulsets"},
 };
@@ -42,9 +42,10 @@ static struct path path_of(const struct share_servers *s, enum part part, const 
 {
     struct path path;
     if (part == PART_VOLUME)
-        snprintf(path.s, sizeof path.s, VOLUMES "/" NAME_PREFIX "%s", id);
+        snprintf(path.s, sizeof path.s, VOLUMES "/" SHARE_NAME_PREFIX "%s", id);
     else
-        snprintf(path.s, sizeof path.s, "%s/namespaces/%s" NAMESPACE_SUFFIX "/%s/" NAME_PREFIX "%s",
+        snprintf(path.s, sizeof path.s,
+                 "%s/namespaces/%s" SHARE_NAMESPACE_SUFFIX "/%s/" SHARE_NAME_PREFIX "%s",
                  parts[part].api, s->kube.namespace, parts[part].resource, id);
     return path;
 }
@@ -136,7 +137,7 @@ static void add_tunnels(json_t *peers, json_t *node)
         add_peer(peers, kube_text(node, "spec.podCIDR"));
 }
 
-int share_server_admit(struct share_servers *s, const char *id, json_t *users, struct why *why)
+static int apply_policy(struct share_servers *s, const char *id, json_t *users, struct why *why)
 {
     json_auto_t *peers = json_array();
     json_t *user;
@@ -161,6 +162,30 @@ int share_server_admit(struct share_servers *s, const char *id, json_t *users, s
     return outcome(apply_part(s, PART_POLICY, id, json_pack("{so}", "RULES", rules), why));
 }
 
+static int apply_nodes(struct share_servers *s, const char *id, json_t *users, struct why *why)
+{
+    json_t *list = share_access_list(&s->kube, users, id, why);
+    if (!list)
+        return -1;
+
+    const char *access = strstr(json_string_value(list), MACHINE_NAME_ANY) ? "open" : "secret";
+    json_t *variables = json_pack("{so ss}", "NODES", list, "ACCESS", access);
+    json_auto_t *map = apply_part(s, PART_NODES, id, variables, why);
+    if (!map)
+        return -1;
+
+    /* kubelet passes a changed ConfigMap on within a minute, but at once if the pod changes too. */
+    json_t *patch = json_pack("{s{s{ss}}}", "metadata", "annotations", "csi.qbd/nodes-version",
+                              kube_text(map, "metadata.resourceVersion"));
+    json_auto_t *pod = kube_call(&s->kube, "PATCH", patch, why, POD_PATH, s->kube.namespace, id);
+    return pod || s->kube.status == KUBE_NOT_FOUND ? 0 : -1;
+}
+
+int share_server_admit(struct share_servers *s, const char *id, json_t *users, struct why *why)
+{
+    return apply_policy(s, id, users, why) < 0 ? -1 : apply_nodes(s, id, users, why);
+}
+
 /* ---- the server's storage ---- */
 
 /* Kubernetes neither revives an object whose deletion has begun, nor binds a released volume again.
@@ -183,8 +208,8 @@ static int clear_broken_storage(struct share_servers *s, const char *id, struct 
         delete_part(s, PART_VOLUME, id, why) < 0)
         return -1;
     return why_set(why,
-                   "its previous server " NAME_PREFIX "%s in the namespace %s" NAMESPACE_SUFFIX
-                   " is still being deleted",
+                   "its previous server " SHARE_NAME_PREFIX
+                   "%s in the namespace %s" SHARE_NAMESPACE_SUFFIX " is still being deleted",
                    id, s->kube.namespace);
 }
 
@@ -223,7 +248,7 @@ static const char *published_address(json_t *users)
     json_t *user;
     size_t i;
     json_array_foreach(users, i, user) {
-        const char *address = kube_text(user, "status.attachmentMetadata." CSI_SHARE_SERVER);
+        const char *address = share_access_address(user);
         if (*address)
             return address;
     }

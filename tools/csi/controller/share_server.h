@@ -11,6 +11,9 @@
 
 #include "tools/lib/kubernetes/kube.h"
 
+#define SHARE_NAME_PREFIX "qbd-"      /* The objects have this and the id as their name. */
+#define SHARE_NAMESPACE_SUFFIX "-nfs" /* They are in the driver's namespace with this suffix. */
+
 struct share_servers {
     struct kube kube;
     const char *templates; /* A directory. */
@@ -25,7 +28,7 @@ struct share_address {
 /* Creates or updates all objects, and returns the address of the Service. */
 MUST_USE int share_server_apply(struct share_servers *s, const char *id, json_t *users,
                                 struct share_address *ret, struct why *why);
-/* Updates only the NetworkPolicy, so that it admits the nodes of `users`. */
+/* Updates only the NetworkPolicy and the list of nodes, so that they admit the nodes of `users`. */
 MUST_USE int share_server_admit(struct share_servers *s, const char *id, json_t *users,
                                 struct why *why);
 /* Deletes the server's pod if its container keeps failing. A restarted container has the same

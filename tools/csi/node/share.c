@@ -9,6 +9,7 @@
 
 #include <arpa/inet.h>
 #include <errno.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdio.h>
 #include <sys/mman.h>
@@ -19,6 +20,7 @@
 
 #include "base/log/log.h"
 #include "base/util/must.h"
+#include "tools/csi/machine_name.h"
 
 #define NFS_TYPE "nfs4"
 #define MOUNT_MS 90000u /* kubelet waits two minutes for a call. */
@@ -30,6 +32,7 @@
 /* The memory that a call shares with its child process. */
 struct job {
     char path[PATH_MAX], source[64], options[128];
+    struct machine_name name; /* It is empty if version 0.4 has published the share. */
     unsigned long flags;
     struct statvfs usage;
     int error; /* An errno, or 0. */
@@ -37,8 +40,12 @@ struct job {
 
 /* ---- system calls that may wait for the server ---- */
 
+/* The kernel copies the host name of the mounting process, and sends it with each call. */
 static int job_mount(struct job *job)
 {
+    const char *name = job->name.s;
+    if (*name && (unshare(CLONE_NEWUTS) < 0 || sethostname(name, strlen(name)) < 0))
+        return -1;
     return mount(job->source, job->path, NFS_TYPE, job->flags, job->options);
 }
 
@@ -128,8 +135,19 @@ static bool is_share(enum target target)
 
 /* ---- publishing ---- */
 
-static int parse_server(struct grpc_call *call, const char *address, struct job *job)
+static int parse_server(struct grpc_call *call, const Csi__V1__NodePublishVolumeRequest *request,
+                        struct job *job)
 {
+    const char *address = GRPC_GET(request, publish_context, CSI_SHARE_ADDRESS);
+    const char *name = GRPC_GET(request, publish_context, CSI_SHARE_MACHINE_NAME);
+    if (!address)
+        address = GRPC_GET(request, publish_context, CSI_SHARE_OPEN_ADDRESS);
+    else if (name && machine_name_is_valid(name, strlen(name)))
+        snprintf(job->name.s, sizeof job->name.s, "%s", name);
+    else
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "publish_context has no valid secret for the NFS server");
+
     struct in6_addr ignored;
     bool is_ipv6 = address && inet_pton(AF_INET6, address, &ignored) == 1;
     if (!is_ipv6 && !(address && inet_pton(AF_INET, address, &ignored) == 1))
@@ -183,10 +201,11 @@ static int mount_share(struct grpc_call *call, const char *id, struct job *job)
                          "node",
                          id);
     if (error)
-        return grpc_fail(call, GRPC_UNAVAILABLE,
-                         "volume %s cannot be mounted from %s: %s; check that the pod qbd-%s-0 "
-                         "runs, and that its NetworkPolicy admits this node",
-                         id, job->source, strerror(error), id);
+        return grpc_fail(
+            call, GRPC_UNAVAILABLE,
+            "volume %s cannot be mounted from %s: %s; check that the pod qbd-%s-0 "
+            "runs, that its log has no refusal, and that its NetworkPolicy admits this node",
+            id, job->source, strerror(error), id);
     log_info("volume %s is published at %s, from %s", id, job->path, job->source);
     return 0;
 }
@@ -196,8 +215,7 @@ int node_share_publish(struct grpc_call *call, const Csi__V1__NodePublishVolumeR
     struct job *job = new_job(call);
     enum target target = TARGET_FREE;
     if (NODE_REQUIRE_PATH(call, request, target_path, job->path) < 0 ||
-        parse_flags(call, request, job) < 0 ||
-        parse_server(call, GRPC_GET(request, publish_context, CSI_SHARE_SERVER), job) < 0 ||
+        parse_flags(call, request, job) < 0 || parse_server(call, request, job) < 0 ||
         csi_lock(call, "the target %.900s", job->path) < 0 || examine(call, job->path, &target) < 0)
         return -1;
 

@@ -23,6 +23,9 @@ mkdir -p $records || records=$PWD
 cat >ganesha.conf <<END
 NFS_CORE_PARAM {
     Protocols = 4;
+    # Only the relay checks secrets. nfs-ganesha 4 ignores this line in a pod without any IPv6
+    # address, so the export admits only 127.0.0.1 too.
+    Bind_Addr = 127.0.0.1;
     NFS_Port = 2050;
     Enable_UDP = false;
     Enable_NLM = false;
@@ -55,7 +58,7 @@ ganesha.nfsd -F -f "$PWD/ganesha.conf" -p "$PWD/ganesha.pid" -L STDOUT &
 
 # The clients connect to this relay. It ends if the file system fails, and the controller then
 # replaces the pod.
-qbd-csi relay /tmp/export/.qbd-nfs &
+qbd-csi relay /tmp/export/.qbd-nfs /run/share/nodes &
 
 # The end of this process kills the others. The clients recover from that as from any crash. The
 # relay first waits for the replies to the calls that the server has got.

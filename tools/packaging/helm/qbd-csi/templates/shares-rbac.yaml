@@ -10,7 +10,7 @@ metadata:
   labels: {{- include "qbd-csi.labels" . | nindent 4 }}
 rules:
   - apiGroups: [""]
-    resources: [persistentvolumeclaims, services]
+    resources: [configmaps, persistentvolumeclaims, services]
     verbs: [create, patch, delete]
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
@@ -18,10 +18,15 @@ rules:
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [create, patch, delete]
-  # It replaces the pod of a server whose file system has failed.
+  # It replaces the pod of a server whose file system has failed, and annotates one whose list of
+  # nodes has changed.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, delete]
+    verbs: [get, patch, delete]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [qbd-key]
+    verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -47,7 +52,7 @@ spec:
       - apiGroups: ["", apps]
         apiVersions: ["*"]
         operations: [CREATE, UPDATE]
-        resources: [persistentvolumes, persistentvolumeclaims, services, statefulsets]
+        resources: [persistentvolumes, persistentvolumeclaims, pods, services, statefulsets]
   matchConditions:
     - name: controller
       expression: >-
@@ -72,11 +77,17 @@ spec:
       expression: >-
         variables.kind != "Service" ||
         (variables.spec.type == "ClusterIP" && !has(variables.spec.externalIPs))
+    - message: The controller of qbd may change only the annotations of a pod.
+      expression: >-
+        variables.kind != "Pod" ||
+        (request.operation == "UPDATE" && variables.spec == dyn(oldObject).spec &&
+         object.metadata.?labels == oldObject.metadata.?labels)
     - message: The pod of an NFS server must have only its claim, and nothing of the node.
       expression: >-
         variables.kind != "StatefulSet" ||
         (!has(variables.spec.volumeClaimTemplates) &&
-         variables.pod.volumes.all(v, has(v.persistentVolumeClaim) || has(v.emptyDir)) &&
+         variables.pod.volumes.all(v,
+           has(v.persistentVolumeClaim) || has(v.emptyDir) || has(v.configMap)) &&
          variables.pod.automountServiceAccountToken == false &&
          !["hostNetwork", "hostPID", "hostIPC", "initContainers"].exists(k, k in variables.pod) &&
          size(variables.pod.containers) == 1)
@@ -89,7 +100,8 @@ spec:
            "name", "image", "imagePullPolicy", "command", "resources", "securityContext",
            "terminationMessagePath", "terminationMessagePolicy", "volumeMounts"]) &&
          variables.server.terminationMessagePath == "/dev/termination-log" &&
-         variables.server.volumeMounts.all(m, m.mountPath in ["/tmp", "/tmp/export"]) &&
+         variables.server.volumeMounts.all(m,
+           m.mountPath in ["/tmp", "/tmp/export", "/run/share"]) &&
          variables.server.securityContext.allowPrivilegeEscalation == false &&
          variables.server.securityContext.readOnlyRootFilesystem == true &&
          variables.server.securityContext.capabilities.add ==

@@ -14,6 +14,15 @@ metadata:
     # The servers and their policies stay while the chart is installed again.
     helm.sh/resource-policy: keep
 ---
+# The controller stores a random key here, from which it derives the secret of each node and share.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: qbd-key
+  namespace: {{ $namespace }}
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+---
 # A server whose own policy is missing admits nobody.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -83,6 +92,16 @@ data:
         matchLabels: {csi.qbd/share: "${ID}"}
       policyTypes: [Ingress]
       ingress: ${RULES}
+  configmaps: |
+    apiVersion: v1
+    kind: ConfigMap
+    metadata:
+      name: qbd-${ID}
+      labels:
+        csi.qbd/share: "${ID}"
+        csi.qbd/access: ${ACCESS}
+    data:
+      nodes: ${NODES}
   services: |
     apiVersion: v1
     kind: Service
@@ -140,8 +159,11 @@ data:
                 # handles of the file system above its export, so that one must be empty.
                 - {name: tmp, mountPath: /tmp}
                 - {name: export, mountPath: /tmp/export}
+                - {name: nodes, mountPath: /run/share}
           volumes:
             - name: tmp
               emptyDir: {medium: Memory, sizeLimit: 1Mi}
             - name: export
               persistentVolumeClaim: {claimName: "qbd-${ID}"}
+            - name: nodes
+              configMap: {name: "qbd-${ID}"}
