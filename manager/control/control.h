@@ -146,6 +146,7 @@ struct managed_volume {
     bool lacks_default_schedule; /* The last attempt to give it that schedule has failed. */
     enum health_level health;    /* At the last check by manager/watch/observer.c. */
     unsigned n_operations;       /* The API requests that work on the volume. */
+    uint64_t open_until_ns;      /* Until then, the CSI driver's report of an open share counts. */
     struct {
         char name[NAME_MAX_BYTES];
         uint64_t opened_ns;  /* When it last answered a command, or 0. */

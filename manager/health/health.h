@@ -68,6 +68,7 @@ struct leftovers {
 struct health_facts {
     const struct group_table *snapshots; /* The last known table, or NULL. */
     bool has_current_snapshots;
+    bool is_open_share;           /* Its NFS server admits clients without a secret. */
     const char *rewrite_obstacle; /* Why its rewrite has stalled, or NULL. */
     const char *locality_state;   /* As in a VOLUME (openapi.json) that lacks a local copy. */
 };

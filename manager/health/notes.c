@@ -81,6 +81,11 @@ static void note_access(json_t *notes, const struct health_input *in, const stru
     if (t->n_plain > 0 && !book_requires_tls(in->inventory->book))
         add_note(notes, "plain_access", "%" PRIu64 " %s clients without TLS", t->n_plain,
                  t->n_plain == 1 ? "volume admits" : "volumes admit");
+    if (t->n_open_shares > 0)
+        add_note(notes, "open_shares",
+                 "only a NetworkPolicy keeps other pods out of these shared claims, which a node "
+                 "has mounted with qbd 0.4: %s%s; drain each node that uses them once",
+                 t->open_shares, t->n_open_shares > OPEN_SHARES_NAMED ? " and more" : "");
     note_unencrypted_data(notes, in->inventory);
 }
 

@@ -171,6 +171,13 @@ static void note_volume(const struct health_input *in, struct totals *t, const s
         note(&t->absent_writers, v->group);
     if (claim_is_deleted(label, v->group->id))
         note(&t->deleted_claims, v->group);
+
+    bool is_open_share = health_facts(in, v->group->id).is_open_share;
+    if (is_open_share && t->n_open_shares++ < OPEN_SHARES_NAMED) {
+        size_t used = strlen(t->open_shares);
+        snprintf(t->open_shares + used, sizeof t->open_shares - used, "%s%s", used ? ", " : "",
+                 label->name);
+    }
 }
 
 void totals_add_volume(const struct health_input *in, struct totals *t, struct verdict *v)

@@ -6,6 +6,7 @@
 #include "manager/health/health_internal.h"
 
 #define UNFENCED_NAMED 10u
+#define OPEN_SHARES_NAMED 10u
 
 /* A rate needs two samples, so it is unknown at first. */
 struct total_rate {
@@ -54,6 +55,8 @@ struct totals {
     json_t *attachments;          /* A state -> the number of attachments in it. */
     uint64_t n_unfenced;
     char unfenced[UNFENCED_NAMED * (2 * NAME_MAX_BYTES + 8)];
+    uint64_t n_open_shares;
+    char open_shares[OPEN_SHARES_NAMED * (NAME_MAX_BYTES + 2)];
 
     struct schedule_counts schedules;
     struct backup_counts backups;

@@ -51,6 +51,7 @@ static struct health_facts facts_of(void *user, uint64_t volume)
                                                            : NULL;
     return (struct health_facts){.snapshots = v->snapshots,
                                  .has_current_snapshots = managed_knows_snapshots(v),
+                                 .is_open_share = manager_now(m) < v->open_until_ns,
                                  .rewrite_obstacle = obstacle,
                                  .locality_state = user_locality_state(v)};
 }

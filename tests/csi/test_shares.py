@@ -264,6 +264,14 @@ def old_mount_keeps_the_share_open(rig):
     rig.wait_for_server("the share is open", lambda o: "any" in o["nodes"]["data"]["nodes"])
     rig.require_listed("plain", "silent", is_open=True)
 
+    def find_note():
+        notes = rig.host.json("status")["notes"]
+        return next((note for note in notes if note["code"] == "open_shares"), None)
+
+    (volume,) = rig.host.json("volume", "list")
+    message = wait_until("the status has a note", find_note, 60, 0.5)["message"]
+    require(volume["name"] in message, message)
+
     rig.unpublish("silent")
     rig.require_listed("plain")
 
@@ -467,6 +475,10 @@ def node_plugin_checks_its_calls(rig):
     node.stop()
 
 
+def status_forgets_the_open_share(rig):
+    wait_until("the note ends", lambda: "open_shares" not in str(rig.host.json("status")), 90, 1)
+
+
 def server_ends_with_its_last_node(rig):
     old_name = rig.contexts["plain"]["machineName"]
     rig.unpublish("plain")
@@ -513,6 +525,7 @@ STEPS = [
     controller_can_run_nothing_else,
     node_cannot_pose_as_a_server,
     node_plugin_checks_its_calls,
+    status_forgets_the_open_share,
     server_ends_with_its_last_node,
     server_gets_the_key,
 ]

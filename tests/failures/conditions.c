@@ -63,7 +63,7 @@ const struct expectation expectations[] = {
     {"detach-host",         "n n n n n . n n n n . . . n . n"},
     {"detach",              "n . . n . . . . . . . . . . . ."},
     {"snapshot snapshots",  "n R R n R . . w . R R . . . . R"},
-    {"snapshot-use backup-report",
+    {"snapshot-use backup-report open-share",
                             "n . . n . . . . . . . . . . . ."},
     {"snapshot-delete",     "n . x n . . . . . R n . . . . ."},
     {"rollback",            "n R R n R . R R R . R R R R R R"},

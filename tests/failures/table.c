@@ -139,6 +139,8 @@ const struct command commands[] = {
         {"/v1/schedule-templates", "!'gold'"}, .before = {TEMPLATE}},
     {"backup-report", "PUT " DB "/last-backup {'snapshot':'old','target':'/b','created_s':1}",
         {DB, "'target':'/b'"}},
+    {"open-share", "PUT " DB "/open-share",
+        {"/v1/status", "'open_shares'"}, .is_forgotten = true},
     {"reserve", "PUT /v1/volumes/$id/reservation {'data_bytes':4096}",
         {"/v1/volumes", "'name':'incomplete-restore-"}, .may_be_in_effect = true,
         .before = {"POST /v1/volumes {'name':'incomplete-restore-01234567-new',"

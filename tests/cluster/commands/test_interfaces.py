@@ -215,6 +215,7 @@ def use_backup_jobs(call, target):
     call("DELETE", "/v1/jobs/{job}")
     report = {"snapshot": "s", "target": target["target"], "created_s": 1, "scheduled": False}
     call("PUT", VOLUME + "/last-backup", report)
+    call("PUT", VOLUME + "/open-share")
     call("PUT", "/v1/backup-pause", {"restore": "old"})
     call("GET", "/v1/backup-pause")
     call("GET", "/v1/config?identities=true")

@@ -67,6 +67,7 @@ ROUTES = [
     (PROVISIONERS, "PATCH", "V"),
     (PROVISIONERS, "DELETE", "V"),
     (PROVISIONERS - HYPERVISOR, "DELETE", "V/schedule"),
+    (PROVISIONERS - HYPERVISOR, "PUT", "V/open-share"),
     (OPERATORS | HYPERVISOR, "POST", "V/undelete V/rollback rollbacks"),
     (OPERATORS | HYPERVISOR, "PUT", "V/last-backup V/reservation"),
     (OPERATORS | HYPERVISOR, "DELETE", "V/flatten V/rollback"),

@@ -107,7 +107,7 @@ static int start(void *state, struct why *why)
 
     if (managers_start(state, why) < 0)
         return -1;
-    if (share_templates && share_start(share_templates, why) < 0)
+    if (share_templates && share_start(state, share_templates, why) < 0)
         return -1;
     if (watches_claims && claims_start(state, CLAIMS_INTERVAL_MS, why) < 0)
         return -1;

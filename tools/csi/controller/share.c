@@ -24,6 +24,7 @@ static struct {
     /* It is held from reading the attachments until the objects agree with them. */
     pthread_mutex_t lock;
     struct share_servers servers;
+    void *managers;
     pthread_t thread;
     sem_t stop;
 } shares = {.lock = PTHREAD_MUTEX_INITIALIZER};
@@ -223,8 +224,9 @@ static int maintain_server(const char *id, json_t *users, struct why *why)
     return share_server_replace_failed(&shares.servers, id, why);
 }
 
-/* Brings back deleted objects, and passes on new templates, sizes and addresses of nodes. */
-static void maintain_all(void)
+/* Brings back deleted objects, and passes on new templates, sizes and addresses of nodes. It
+ * adds the ids of the shares that ask for no secret as keys to `open_ids`. */
+static void maintain_all(json_t *open_ids)
 {
     struct why why;
     json_auto_t *ids = json_object();
@@ -239,8 +241,12 @@ static void maintain_all(void)
     size_t i;
     json_array_foreach(attachments, i, item) {
         const char *id = kube_text(item, "status.attachmentMetadata." ID_KEY);
-        if (csi_is_share(id) && !kube_is_terminating(item))
-            json_object_set_new(ids, id, json_true());
+        if (!csi_is_share(id) || kube_is_terminating(item))
+            continue;
+
+        json_object_set_new(ids, id, json_true());
+        if (share_access_lacks_secret(item))
+            json_object_set_new(open_ids, id, json_true());
     }
 
     const char *id;
@@ -256,13 +262,28 @@ static void maintain_all(void)
     }
 }
 
+/* The status names these shares. A leader of version 0.4 refuses the report, which does no harm. */
+static void report_open_shares(struct grpc_call *call, void *open_ids)
+{
+    const char *id;
+    json_t *unused;
+    json_object_foreach(open_ids, id, unused) {
+        struct answer a =
+            managers_ask(call, "PUT", NULL, "/v1/volumes/%s/open-share", csi_plain_id(id));
+        if (!a.json && grpc_code(call) == GRPC_UNAVAILABLE)
+            return;
+    }
+}
+
 static void *maintain(void *unused)
 {
     struct timespec until;
     do {
+        json_auto_t *open_ids = json_object();
         pthread_mutex_lock(&shares.lock);
-        maintain_all();
+        maintain_all(open_ids);
         pthread_mutex_unlock(&shares.lock);
+        grpc_call_locally(shares.managers, report_open_shares, open_ids);
 
         clock_gettime(CLOCK_MONOTONIC, &until);
         until.tv_sec += INTERVAL_S;
@@ -270,11 +291,12 @@ static void *maintain(void *unused)
     return NULL;
 }
 
-int share_start(const char *templates, struct why *why)
+int share_start(void *managers, const char *templates, struct why *why)
 {
     if (kube_open(&shares.servers.kube, why) < 0)
         return -1;
 
+    shares.managers = managers;
     shares.servers.templates = templates;
     sem_init(&shares.stop, 0, 0);
     int err = pthread_create(&shares.thread, NULL, maintain, NULL);

@@ -9,7 +9,7 @@
 
 /* Enables shares, and starts the thread that maintains their servers. `templates` is the directory
  * with the chart's templates. It sends no request. Returns 0 or -1. */
-MUST_USE int share_start(const char *templates, struct why *why);
+MUST_USE int share_start(void *managers, const char *templates, struct why *why);
 /* Ends that thread, if it runs. */
 void share_stop(void);
 
