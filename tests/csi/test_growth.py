@@ -12,18 +12,28 @@ from test_node import Rig, Volume
 GROWN_MIB, THIN_MIB = 100 << 10, 300
 
 
-def require_thin(rig, volume):
+def written_mib(rig):
+    sectors = rig.sh("awk '{ print $7 }' /sys/block/nbd*/stat").stdout.split()
+    return sum(map(int, sectors)) * 512 / MIB
+
+
+def require_thin(rig, volume, written_before_mib):
     """The kernel would begin to zero inode tables within five seconds, unless the option is off."""
     rig.sh(
         f"sleep 6; sync; grep -E '{volume.staging} (xfs|.*noinit_itable)' /proc/mounts", timeout=300
     )
+
+    # The used space lags behind the writes, so the kernel's count is checked too.
     used_mib = rig.storage.json("volume", "show", volume.name)["used_bytes"] // MIB
-    say(f"{volume.name} uses {used_mib} MiB")
-    require(0 < used_mib < THIN_MIB, f"{volume.name} uses {used_mib} MiB")
+    new_mib = written_mib(rig) - written_before_mib
+    result = f"{volume.name} uses {used_mib} MiB after {new_mib:.0f} MiB of writes"
+    require(used_mib < THIN_MIB and 0 < new_mib < THIN_MIB, result)
+    say(result)
 
 
 def claim_grows(rig, name, fs_type, size, old_options=None):
     """`old_options` are those with which an earlier version has mounted it."""
+    before = written_mib(rig)
     volume = Volume(rig, name, mount(fs_type, flags=["discard"]), size).grant().up()
     rig.sh(f"cp /tmp/data {volume.target}/file")
     if old_options:
@@ -33,18 +43,19 @@ def claim_grows(rig, name, fs_type, size, old_options=None):
     volume.expand(GROWN_MIB)
     require(volume.total_mib() > GROWN_MIB * 0.9, f"{name} has {volume.total_mib()} MiB")
     rig.sh(f"grep '{volume.staging} .*discard' /proc/mounts")
-    require_thin(rig, volume)
+    require_thin(rig, volume, before)
 
     volume.down()
     volume.up()
     rig.sh(f"cmp /tmp/data {volume.target}/file")
-    require_thin(rig, volume)
+    require_thin(rig, volume, before)
     volume.down()
 
 
 def large_claim_is_formatted(rig, fs_type):
+    before = written_mib(rig)
     volume = Volume(rig, f"large-{fs_type}", mount(fs_type), "1T").grant().up()
-    require_thin(rig, volume)
+    require_thin(rig, volume, before)
     volume.down()
 
 

@@ -204,7 +204,7 @@ set(rows
   "csi/format_level             nightly  -        -     180"
   "csi/failover                 nightly  -        -     180"
   "csi/node                     nightly  -        -     500"
-  "csi/growth                   nightly  -        -     150"
+  "csi/growth                   nightly  -        -     200"
   "csi/encrypted                nightly  -        -     200"
   "csi/second_site              nightly  -        -     90"
   "csi/chart                    full     -        -     50"
