@@ -5,7 +5,6 @@
 A verifying writer runs through all steps. The commands come from the guide.
 """
 import base64
-import base64
 import contextlib
 import glob
 import http.client

@@ -260,7 +260,7 @@ static struct attachment_socket *fill_disks(struct service *s, struct export_nam
     for (unsigned round = 0, at = 0; round < 3; round++, pass_s(20))
         while (result_of(send_write(other, at, MIB / 8, 1)) == 0)
             at += MIB / 8;
-    hang_up(other);
+    leave(other); /* After a reset, the writer's lock would keep make_room() from deleting it. */
     /* Each volume has its own credit, and a checkpoint returns some space. */
     for (unsigned round = 0, at = 3 * MIB; round < 3; round++, pass_s(20))
         while (result_of(send_write(c, at, MIB / 8, 1)) == 0)
