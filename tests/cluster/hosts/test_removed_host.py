@@ -83,14 +83,16 @@ def scenario(t):
     a.qbd("volume", "create", "db", "16M", "--replicas", 1)
     b.join(token, b.disk())
     require(all(row["used_by"] for row in a.json("cluster", "token", "--list")), "an unused token")
-    token_of_b, viewer = b.token(), Api(a, bearer=b.token("--role", "viewer"))
+    token_of_b = b.token()
+    viewer, operator = (Api(a, bearer=b.token("--role", role)) for role in ("viewer", "operator"))
     Api(a, b).expect(201, "POST", "/v1/users", ANN | {"role": "operator"})
     client, announcer = connect(b.uri("db")), Announcer(a, b)
     t.write_random(b.uri("db"), "data", 1)
 
     text = a.qbd("host", "remove", "b").stdout
     require("log in: ann" in text and "key of the CA" in text, text)
-    viewer.expect(401, "GET", "/v1/status")
+    operator.expect(401, "GET", "/v1/status")
+    viewer.expect(200, "GET", "/v1/status")  # Monitoring must outlive the replacement of a host.
     announcer.announce()
     Api(a, b).expect(403, "GET", "/v1/status")
     standby = Api(a, a)
