@@ -74,7 +74,7 @@ def failed_installation_is_named(a, b):
 
 
 def lost_operator_key(a, b):
-    old, token = Api(a, b), Api(a, bearer=b.token("--role", "viewer"))
+    old, token = Api(a, b), Api(a, bearer=b.token("--role", "operator"))
     os.remove(f"{b.dir}/operator/operator-key.pem")
     b.qbd("cluster", "renew")
     old.expect(403, "GET", "/v1/users")
