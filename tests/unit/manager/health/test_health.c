@@ -273,6 +273,7 @@ TEST(an_unfinished_upgrade_is_noted)
     expect_upgrade("[\"0.10.0\"]", "disk-2 does not support format level 3");
     rig_disk(2)->node.level_max = 3;
     expect_upgrade("[\"0.10.0\"]", "`qbd cluster upgrade`");
+    host_reports_clear(&rig.in.host_reports);
 }
 
 TEST(more_used_space_than_full_volumes_is_explained)
