@@ -115,7 +115,8 @@ static void limit_waiting(void)
     refuse(victim, NFS_TOO_MANY);
 }
 
-/* Keeps the newest connections with that secret. A name without a secret may be anybody's. */
+/* Closes the oldest connections of a node that has too many. A client without a secret does not
+ * count, because any client can send its name. */
 static void limit_name(const struct digest *name)
 {
     size_t count = 0;
