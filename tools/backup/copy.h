@@ -15,6 +15,8 @@ struct copy_out {
     /* NULL, or a backup of the snapshot that the links' bitmap names. Without a bitmap, it is a
      * backup of the same snapshot. */
     const struct manifest *parent;
+    /* NULL, or merged ranges that cover all differences between the parent and the snapshot. */
+    const struct ranges *changed;
     size_t max_objects; /* See repo_list_objects(). */
     uint32_t salt;      /* That of the lock. */
     bool rewrites;      /* Writes objects even if the target has them. */

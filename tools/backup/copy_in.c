@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Copies a backup to a volume: see copy.h. A thread copies one region at a time. The threads take
- * turns on one NBD connection.
+ * turns on one NBD connection, and do not wait for the replies to their writes.
  *
  * A repetition trusts no record of its progress. It skips a pack only if it has read the pack's
  * blocks from the volume, and their checksum is right. */
@@ -126,7 +126,7 @@ static int note_loss(struct region_work *w, const struct digest *name, const str
     return 0;
 }
 
-/* Returns 1 if the volume now has the data of the pack, and 0 if that data is lost. */
+/* Returns 1 if the link has taken the data of the pack, and 0 if that data is lost. */
 static int download(struct region_work *w, const struct pack *p, struct why *why)
 {
     struct restoring *r = w->r;
@@ -142,7 +142,6 @@ static int download(struct region_work *w, const struct pack *p, struct why *why
     pthread_mutex_lock(&r->lock);
     bool is_written = export_write(r->c->link, w->index, p, data.p, why) == 0;
     pthread_mutex_unlock(&r->lock);
-    free(data.p);
     return is_written ? 1 : -1;
 }
 

@@ -15,7 +15,8 @@ struct backing_up {
     struct copy_out *c;
     struct object_list listed; /* The objects that the target had at the start. */
     uint8_t *buffer[TASK_THREADS];
-    uint8_t *n_empty;     /* For every EXPORT_SCAN_REGIONS regions: see export_count_empty(). */
+    uint64_t n_compared;  /* c->changed describes this many regions. The others are scanned. */
+    bool *is_empty;       /* For each region, the result of the scan. */
     pthread_mutex_t lock; /* It protects the following fields, and c->needed. */
     struct digest_set written;
     struct manifest *manifest;
@@ -202,6 +203,15 @@ static void want_lost_blocks(struct region_work *w, const struct ranges *lost)
     }
 }
 
+static bool is_region_unchanged(const struct backing_up *b, uint64_t index)
+{
+    if (index >= b->n_compared)
+        return false;
+
+    const struct byte_range *next = ranges_find_next(b->c->changed, index * MAP_BYTES);
+    return !next || next->offset >= (index + 1) * MAP_BYTES;
+}
+
 /* Sets w->map to the packs that the parent backup still provides, and w->wanted to the blocks that
  * must be read from the snapshot. */
 static int plan_region(struct region_work *w, struct why *why)
@@ -212,9 +222,6 @@ static int plan_region(struct region_work *w, struct why *why)
     uint32_t n_inherited = c->parent ? manifest_region_blocks(c->parent, w->index) : 0;
     const struct digest *old = c->parent ? manifest_find(c->parent, w->index) : NULL;
 
-    if (export_status(w->link, w->index, w->n_blocks, allocated, w->wanted, why) < 0)
-        return -1;
-
     /* If the parent's map is unreadable, nothing is inherited, and the region is read again. */
     int err = old ? repo_get_map(c->lineage, old, n_inherited, &w->map, why) : 0;
     if (err && !repo_is_unreadable(err))
@@ -224,6 +231,12 @@ static int plan_region(struct region_work *w, struct why *why)
     if (err)
         n_inherited = 0;
     w->sound_map = err ? NULL : old;
+
+    /* An unchanged region still has all blocks of its map, so the cluster need not be asked. */
+    if (w->sound_map && is_region_unchanged(w->b, w->index))
+        memset(allocated, 0xff, sizeof allocated);
+    else if (export_status(w->link, w->index, w->n_blocks, allocated, w->wanted, why) < 0)
+        return -1;
 
     /* Besides the changed blocks, read those beyond the parent's end and those that it has lost. */
     for (uint32_t i = n_inherited; i < w->n_blocks; i++)
@@ -313,15 +326,19 @@ static int save_map(struct region_work *w, struct why *why)
     return 0;
 }
 
-/* Counts the empty regions at the start of the i-th range of EXPORT_SCAN_REGIONS regions. Each
- * block status request asks every group of a stripe set, so a large thin volume needs few, long
- * requests. */
+/* Finds the empty regions in the i-th range of EXPORT_SCAN_REGIONS regions. Each block status
+ * request asks every group of a stripe set, so a large thin volume needs few, long requests. */
 static int scan_regions(void *user, uint64_t i, unsigned thread, struct why *why)
 {
     struct backing_up *b = user;
-    if (export_count_empty(&b->c->link[thread], i * EXPORT_SCAN_REGIONS, &b->n_empty[i], why) < 0)
-        return -1;
-    task_advance(b->n_empty[i] * MAP_BYTES);
+    uint64_t at = b->n_compared + i * EXPORT_SCAN_REGIONS, end = at + EXPORT_SCAN_REGIONS;
+
+    /* A count ends at a region with data, and the next one begins behind that region. */
+    for (uint8_t n; at < end; at += n + 1) {
+        if (export_count_empty(&b->c->link[thread], at, &n, why) < 0)
+            return -1;
+        memset(b->is_empty + at, true, min_u64(n, end - at));
+    }
     return 0;
 }
 
@@ -329,9 +346,11 @@ static int save_region(void *user, uint64_t index, unsigned thread, struct why *
 {
     struct backing_up *b = user;
 
-    /* The scan has found this region empty. */
-    if (index % EXPORT_SCAN_REGIONS < b->n_empty[index / EXPORT_SCAN_REGIONS])
+    bool has_stayed_empty = is_region_unchanged(b, index) && !manifest_find(b->c->parent, index);
+    if (has_stayed_empty || b->is_empty[index]) {
+        task_advance(MAP_BYTES);
         return 0;
+    }
 
     if (!b->buffer[thread])
         b->buffer[thread] = must_realloc(NULL, PACK_BYTES);
@@ -355,14 +374,16 @@ int copy_out(struct copy_out *c, struct manifest *m, struct why *why)
 
     task_expect("backed up", m->size_bytes);
     uint64_t n_regions = (m->size_bytes - 1) / MAP_BYTES + 1;
-    uint64_t n_scans = n_regions / EXPORT_SCAN_REGIONS; /* The few last regions need none. */
-    b.n_empty = must_calloc(n_scans + 1, sizeof *b.n_empty);
+    b.n_compared = c->changed ? min_u64(c->parent->size_bytes, m->size_bytes) / MAP_BYTES : 0;
+    b.is_empty = must_calloc(n_regions, sizeof *b.is_empty);
+
+    /* The few last regions need no scan. */
     if (!err)
-        err = task_run(n_scans, scan_regions, &b, why);
+        err = task_run((n_regions - b.n_compared) / EXPORT_SCAN_REGIONS, scan_regions, &b, why);
     if (!err)
         err = task_run(n_regions, save_region, &b, why);
 
-    free(b.n_empty);
+    free(b.is_empty);
 
     /* The threads have added the regions in any order. */
     if (m->n_regions > 0)

@@ -7,6 +7,7 @@
  */
 #include "tools/backup/backup.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <time.h>
 #include <unistd.h>
@@ -508,9 +509,55 @@ static int choose_sequence(struct creation *c, struct why *why)
 
 /* ---- the backup ---- */
 
+/* Adds the whole regions that a page of the manager's list touches. Returns the offset of the next
+ * page, which skips the rest of the last such region. */
+static uint64_t add_changed_regions(struct ranges *changed, json_t *page, uint64_t size_bytes)
+{
+    const json_t *extents = json_object_get(page, "extents");
+    uint64_t end = 0;
+
+    for (size_t i = 0; i < json_array_size(extents); i++) {
+        const json_t *extent = json_array_get(extents, i);
+        uint64_t offset = json_count(extent, "offset");
+        uint64_t start = max_u64(offset - offset % MAP_BYTES, end);
+        end = (offset + json_count(extent, "length") + MAP_BYTES - 1) / MAP_BYTES * MAP_BYTES;
+        if (end > start)
+            ranges_add(changed, start, end - start);
+    }
+    return max_u64(end, (uint64_t)json_number_or(page, "next_offset", (int64_t)size_bytes));
+}
+
+/* Lists the ranges in which the parent may differ from the snapshot. An NBD request covers at most
+ * 4 GiB, so the manager is asked. Returns false without its answer: all regions are then scanned.
+ */
+static bool list_changes(struct creation *c, struct ranges *changed)
+{
+    const struct manifest *m = c->m, *parent = &c->parent->manifest;
+    bool is_same_snapshot = !c->spec.bitmap[0];
+    struct why ignored;
+
+    for (uint64_t offset = 0; !is_same_snapshot && offset < m->size_bytes;) {
+        json_auto_t *page = cluster_call(
+            c->cluster, "GET", NULL, &ignored,
+            "/v1/volumes/%s/snapshots/%s/changes?since=%s&offset=%" PRIu64, m->volume_id,
+            snapshot_id_text(&m->snapshot_id).s, snapshot_id_text(&c->parent->id).s, offset);
+        if (!json_is_array(json_object_get(page, "extents")) || task_check(&ignored) < 0)
+            return false;
+
+        offset = add_changed_regions(changed, page, m->size_bytes);
+        task_advance(0);
+    }
+
+    for (size_t i = 0; i < parent->lost.n; i++)
+        ranges_add(changed, parent->lost.range[i].offset, parent->lost.range[i].length);
+    ranges_merge(changed);
+    return true;
+}
+
 static int copy_data(struct creation *c, struct why *why)
 {
     const struct manifest *m = c->m;
+    struct ranges changed = {0};
     c->spec = (struct export_spec){
         .cluster = c->cluster, .snapshot_id = m->snapshot_id, .size_bytes = m->size_bytes};
     TEXT_SET(c->spec.title, manifest_name(m).s);
@@ -531,8 +578,12 @@ static int copy_data(struct creation *c, struct why *why)
                           .rewrites = c->rq->full,
                           .salvages = c->rq->salvage};
 
+    if (!err && c->parent && list_changes(c, &changed))
+        c->copy.changed = &changed;
     if (!err)
         err = copy_out(&c->copy, c->m, why);
+    c->copy.changed = NULL;
+    ranges_clear(&changed);
     for (unsigned i = 0; i < TASK_THREADS; i++)
         export_close(&c->link[i]);
 

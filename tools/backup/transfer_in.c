@@ -19,20 +19,34 @@ static_assert(IMAGE_BUFFER_BYTES <= PACK_BYTES && CONTENTS_HEAD_BYTES <= PACK_BY
               "the image uses the buffers of the import");
 
 /* One thread reads the image while the other one writes to the volume. */
+#define IMPORT_THREADS 2u
+
 struct import {
     struct restore r;
     struct image *image;
     pthread_mutex_t image_lock, link_lock;
-    uint8_t *buffer[2];
+    uint8_t *head;                          /* The first chunk, until it is written. */
+    uint8_t *scratch;                       /* For the checks that read the image again. */
     bool has_failed_read;                   /* image_lock protects it, */
     struct footprint read_data;             /* and this too. */
     uint64_t reserved_bytes, written_bytes; /* link_lock protects them. */
 };
 
-static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
+/* An image without data needs no link. */
+static int finish_writes(struct import *i, struct why *why)
 {
+    return i->r.link.nbd ? export_flush(&i->r.link, why) : 0;
+}
+
+static int resize_draft(struct import *i, uint64_t size_bytes, struct why *why)
+{
+    struct restore *r = &i->r;
     if (size_bytes == r->draft.size_bytes)
         return 0;
+
+    /* The change closes the link. */
+    if (finish_writes(i, why) < 0)
+        return -1;
 
     bool shrinks = size_bytes < r->draft.size_bytes;
     r->draft.size_bytes = size_bytes;
@@ -58,8 +72,8 @@ static int create_draft(struct import *i, json_t *properties, struct why *why)
 {
     struct restore *r = &i->r;
     i->image->sector_bytes = (uint64_t)json_number_or(properties, "sector_size_bytes", 0);
-    if (image_read(i->image, i->buffer[0], PACK_BYTES, why) < 0 ||
-        image_check_start(i->image, i->buffer[0], why) < 0)
+    if (image_read(i->image, i->head, PACK_BYTES, why) < 0 ||
+        image_check_start(i->image, i->head, why) < 0)
         return -1;
 
     if (!json_object_get(properties, "sector_size_bytes"))
@@ -94,7 +108,7 @@ static int reserve_for_file(struct import *i, struct why *why)
         return -1;
     if (reserve(i, bytes, why) == 0)
         return 0;
-    if (!i->r.lacks_space || image_count_data(i->image, i->buffer[1], &bytes, why) < 0)
+    if (!i->r.lacks_space || image_count_data(i->image, i->scratch, &bytes, why) < 0)
         return -1;
     return reserve(i, bytes, why);
 }
@@ -104,6 +118,10 @@ static int reserve_for_chunk(struct import *i, uint64_t needed, struct why *why)
 {
     if (needed <= i->reserved_bytes)
         return 0;
+
+    /* The manager subtracts the written bytes, so the disks must have them. */
+    if (finish_writes(i, why) < 0)
+        return -1;
     if (reserve(i, needed + min_u64(needed / 4, RESERVE_AHEAD_MAX_BYTES), why) == 0)
         return 0;
     return i->r.lacks_space ? reserve(i, needed, why) : -1;
@@ -116,7 +134,8 @@ static uint64_t count_chunk(struct import *i, uint64_t offset, const uint8_t *da
     return footprint_bytes(&i->read_data);
 }
 
-/* Writes the blocks of the chunk that are not zero. The draft of a stream grows if necessary. */
+/* Writes the blocks of the chunk that are not zero, and takes over `data`. The draft of a stream
+ * grows if necessary. */
 static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, uint64_t needed_bytes,
                        struct why *why)
 {
@@ -127,8 +146,11 @@ static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, uint64_
         pack.n_blocks = is_zero ? pack.n_blocks : k + 1;
     }
 
-    if (pack.n_blocks == 0)
+    if (pack.n_blocks == 0) {
+        free(data);
         return 0;
+    }
+
     uint64_t end = offset + (uint64_t)pack.n_blocks * BLOCK_SIZE;
     uint64_t data_bytes = (uint64_t)pack_used_blocks(&pack) * BLOCK_SIZE;
 
@@ -136,10 +158,12 @@ static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, uint64_
 
     /* Each resize closes the link, so the draft grows in large steps. It is cut to size at the
      * end. */
-    int err = end > i->r.draft.size_bytes ? resize_draft(&i->r, 4 * end, why) : 0;
+    int err = end > i->r.draft.size_bytes ? resize_draft(i, 4 * end, why) : 0;
     if (!err)
         err = reserve_for_chunk(i, needed_bytes, why);
-    if (!err)
+    if (err)
+        free(data);
+    else
         err = export_write(&i->r.link, offset / MAP_BYTES, &pack, data, why);
     i->written_bytes += err ? 0 : data_bytes;
     pthread_mutex_unlock(&i->link_lock);
@@ -157,17 +181,20 @@ static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *
             return 0; /* The other thread reports the failure. */
         }
 
+        uint8_t *data = must_realloc(NULL, PACK_BYTES);
         uint64_t before = im->position;
         int err = task_check(why) < 0 ? -1 : image_skip_hole(im, why);
         uint64_t offset = im->position;
-        err = err ? err : image_read(im, i->buffer[index], PACK_BYTES, why);
+        err = err ? err : image_read(im, data, PACK_BYTES, why);
         task_advance(im->position - before);
-        uint64_t needed_bytes = err ? 0 : count_chunk(i, offset, i->buffer[index]);
+        uint64_t needed_bytes = err ? 0 : count_chunk(i, offset, data);
         i->has_failed_read = err;
         more = im->position < im->size_bytes;
         pthread_mutex_unlock(&i->image_lock);
 
-        if (err || write_chunk(i, offset, i->buffer[index], needed_bytes, why) < 0)
+        if (err)
+            free(data);
+        if (err || write_chunk(i, offset, data, needed_bytes, why) < 0)
             return -1;
     }
     return 0;
@@ -176,7 +203,7 @@ static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *
 static int read_end(void *user, uint64_t index, unsigned thread, struct why *why)
 {
     struct import *i = user;
-    return image_check_end(i->image, i->buffer[0], why);
+    return image_check_end(i->image, i->scratch, why);
 }
 
 /* The draft keeps its link meanwhile, and with it the reservation. */
@@ -203,9 +230,12 @@ static int fill_draft(struct import *i, struct why *why)
     task_expect("imported", i->image->size_bytes);
     task_advance(i->image->position);
 
-    if (write_chunk(i, 0, i->buffer[0], count_chunk(i, 0, i->buffer[0]), why) < 0 ||
-        task_run(ARRAY_LEN(i->buffer), copy_chunks, i, why) < 0 || check_image(i, why) < 0 ||
-        resize_draft(r, restore_size_bytes(r->rq, i->image->size_bytes), why) < 0)
+    uint8_t *head = i->head;
+    i->head = NULL;
+    if (write_chunk(i, 0, head, count_chunk(i, 0, head), why) < 0 ||
+        task_run(IMPORT_THREADS, copy_chunks, i, why) < 0 || finish_writes(i, why) < 0 ||
+        check_image(i, why) < 0 ||
+        resize_draft(i, restore_size_bytes(r->rq, i->image->size_bytes), why) < 0)
         return -1;
 
     /* As in a restore, the token must be unchanged both before and after the rename. */
@@ -262,15 +292,16 @@ json_t *transfer_import(struct cluster_handle *c, struct image *im, const char *
     if (lock < 0)
         return NULL;
 
-    i.buffer[0] = must_realloc(NULL, 2 * PACK_BYTES);
-    i.buffer[1] = i.buffer[0] + PACK_BYTES;
+    i.head = must_realloc(NULL, PACK_BYTES);
+    i.scratch = must_realloc(NULL, PACK_BYTES);
 
     bool is_name_free = restore_check_name(&i.r, why) == 0 && delete_draft(&i.r, why) == 0;
     if (is_name_free && (create_draft(&i, properties, why) < 0 || fill_draft(&i, why) < 0))
         clean_up(&i.r, why);
 
     json_object_set(i.r.volume, "warnings", json_object_get(properties, "warnings"));
-    free(i.buffer[0]);
+    free(i.head);
+    free(i.scratch);
     close(lock);
     return i.r.volume;
 }

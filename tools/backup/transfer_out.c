@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Exports an image: see transfer.h. */
+/* Exports an image: see transfer.h. The threads take the packs of the snapshot one after the other,
+ * read them at the same time over their own links, and write them in their order. */
 #include "tools/backup/known_targets.h"
 #include "tools/backup/transfer.h"
 
+#include <pthread.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -22,65 +24,150 @@
 
 #define COMMAND "qbd volume export"
 
+#define EXPORT_THREADS 3u
+
 struct exporting {
     struct export_spec spec;
-    struct export_link link;
     struct image *image;
-    uint8_t *data;
+
+    pthread_mutex_t take_lock; /* It protects the following fields. */
+    uint64_t next_block, n_taken;
+    uint64_t known_end; /* The end of the region that `allocated` describes. */
+    uint64_t allocated[MAP_WORDS];
+
+    pthread_mutex_t turn_lock; /* It protects n_written. */
+    pthread_cond_t turn_ended;
+    uint64_t n_written;
+    _Atomic bool has_failed; /* Only the thread that sets it reports a failure. */
 };
 
-static int copy_pack(struct exporting *x, uint64_t region, struct pack *p, struct why *why)
+/* The share of the snapshot that a thread copies next. */
+struct piece {
+    uint64_t turn, region;
+    uint64_t covered_blocks; /* They include the holes. */
+    struct pack pack;
+};
+
+/* Skips some empty regions, or learns which blocks of the next region have data. */
+static int look_ahead(struct exporting *x, struct export_link *link, struct why *why)
 {
-    int result = export_read(&x->link, region, p, x->data, why);
+    uint64_t region = x->next_block / MAP_BLOCKS;
+    uint32_t n_blocks =
+        (uint32_t)min_u64(x->spec.size_bytes / BLOCK_SIZE - x->next_block, MAP_BLOCKS);
+    uint8_t n_empty;
+    if (export_count_empty(link, region, &n_empty, why) < 0)
+        return -1;
+
+    x->next_block += (uint64_t)n_empty * MAP_BLOCKS;
+    task_advance(n_empty * MAP_BYTES);
+    if (n_empty > 0)
+        return 0;
+
+    memset(x->allocated, 0, sizeof x->allocated);
+    x->known_end = x->next_block + n_blocks;
+    return export_status(link, region, n_blocks, x->allocated, NULL, why);
+}
+
+/* Returns 1 with the next blocks that have data, 0 at the end of the snapshot, or -1. */
+static int take_piece(struct exporting *x, struct export_link *link, struct piece *ret,
+                      struct why *why)
+{
+    while (x->next_block >= x->known_end) {
+        if (x->next_block >= x->spec.size_bytes / BLOCK_SIZE)
+            return 0;
+        if (look_ahead(x, link, why) < 0)
+            return -1;
+    }
+
+    uint64_t first = x->next_block;
+    *ret = (struct piece){.turn = x->n_taken++, .region = first / MAP_BLOCKS};
+    for (; x->next_block < x->known_end && ret->pack.n_blocks < PACK_BLOCKS; x->next_block++)
+        if (bit_get(x->allocated, x->next_block % MAP_BLOCKS))
+            ret->pack.place[ret->pack.n_blocks++] = x->next_block % MAP_BLOCKS;
+
+    ret->covered_blocks = x->next_block - first;
+    return 1;
+}
+
+/* Blocks of zeroes lose their place, so that they stay holes in the image. */
+static int read_piece(struct export_link *link, struct piece *p, uint8_t *data, struct why *why)
+{
+    int result = export_read(link, p->region, &p->pack, data, why);
     if (result == EXPORT_UNREADABLE)
         return why_set(
             why, "no replica can read a block of %s; qbd backup create --salvage copies the rest",
-            x->spec.title);
+            link->spec->title);
 
-    /* Blocks of zeroes stay holes in the image. The others are written in contiguous runs. */
-    for (uint32_t i = 0; result == 0 && i < p->n_blocks; i++)
-        if (bytes_are_zero(x->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
-            p->place[i] = PLACE_NONE;
-    for (uint32_t i = 0, n; result == 0 && i < p->n_blocks; i += n ? n : 1)
-        if ((n = pack_run(p, i)) > 0)
-            result = image_write(x->image, region * MAP_BYTES + (uint64_t)p->place[i] * BLOCK_SIZE,
-                                 x->data + (size_t)i * BLOCK_SIZE, (size_t)n * BLOCK_SIZE, why);
+    for (uint32_t i = 0; result == 0 && i < p->pack.n_blocks; i++)
+        if (bytes_are_zero(data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
+            p->pack.place[i] = PLACE_NONE;
     return result;
 }
 
-/* Copies the blocks of a region that have data, up to PACK_BLOCKS with each read. */
-static int copy_region(struct exporting *x, uint64_t region, struct why *why)
+static int write_piece(struct exporting *x, const struct piece *p, const uint8_t *data,
+                       struct why *why)
 {
-    uint32_t n_blocks =
-        (uint32_t)min_u64(x->spec.size_bytes / BLOCK_SIZE - region * MAP_BLOCKS, MAP_BLOCKS);
-    uint64_t allocated[MAP_WORDS] = {0};
-    int err = export_status(&x->link, region, n_blocks, allocated, NULL, why);
+    pthread_mutex_lock(&x->turn_lock);
+    while (x->n_written < p->turn && !x->has_failed)
+        pthread_cond_wait(&x->turn_ended, &x->turn_lock);
+    pthread_mutex_unlock(&x->turn_lock);
+    if (x->has_failed)
+        return -1;
 
-    for (uint32_t at = 0, first = 0; !err && at < n_blocks; first = at) {
-        struct pack pack = {0};
-        for (; at < n_blocks && pack.n_blocks < PACK_BLOCKS; at++)
-            if (bit_get(allocated, at))
-                pack.place[pack.n_blocks++] = at;
-
-        err = copy_pack(x, region, &pack, why);
-        task_advance((uint64_t)(at - first) * BLOCK_SIZE);
+    for (uint32_t i = 0, n; i < p->pack.n_blocks; i += n ? n : 1) {
+        uint64_t offset = p->region * MAP_BYTES + (uint64_t)p->pack.place[i] * BLOCK_SIZE;
+        n = pack_run(&p->pack, i);
+        if (n > 0 && image_write(x->image, offset, data + (size_t)i * BLOCK_SIZE,
+                                 (size_t)n * BLOCK_SIZE, why) < 0)
+            return -1;
     }
-    return err;
+
+    task_advance(p->covered_blocks * BLOCK_SIZE);
+    return 0;
 }
 
-static int copy_all(void *user, uint64_t index, unsigned thread, struct why *why)
+/* Wakes the threads that wait for their turn. Returns true for the first failure. */
+static bool end_turn(struct exporting *x, bool has_failed)
+{
+    pthread_mutex_lock(&x->turn_lock);
+    bool is_first_failure = has_failed && !x->has_failed;
+    x->has_failed |= has_failed;
+    x->n_written += !has_failed;
+    pthread_cond_broadcast(&x->turn_ended);
+    pthread_mutex_unlock(&x->turn_lock);
+    return is_first_failure;
+}
+
+static int copy_pieces(void *user, uint64_t index, unsigned thread, struct why *why)
 {
     struct exporting *x = user;
-    for (uint64_t region = 0; region * MAP_BYTES < x->spec.size_bytes;) {
-        uint8_t n_empty;
-        if (export_count_empty(&x->link, region, &n_empty, why) < 0 ||
-            (n_empty == 0 && copy_region(x, region, why) < 0))
-            return -1;
-        task_advance(n_empty * MAP_BYTES);
-        region += max_u64(n_empty, 1);
+    struct export_link link = {.spec = &x->spec};
+    uint8_t *data = must_realloc(NULL, PACK_BYTES);
+    bool reports_failure = false;
+
+    while (!x->has_failed) {
+        struct piece p;
+        pthread_mutex_lock(&x->take_lock);
+        int n = take_piece(x, &link, &p, why);
+        if (n < 0) /* The other threads need not meet the same failure. */
+            x->next_block = UINT64_MAX;
+        pthread_mutex_unlock(&x->take_lock);
+        if (n == 0)
+            break;
+
+        bool is_copied =
+            n > 0 && read_piece(&link, &p, data, why) == 0 && write_piece(x, &p, data, why) == 0;
+        reports_failure = end_turn(x, !is_copied);
     }
 
-    return image_finish(x->image, why);
+    export_close(&link);
+    free(data);
+    return reports_failure ? -1 : 0;
+}
+
+static int finish_image(void *user, uint64_t index, unsigned thread, struct why *why)
+{
+    return image_finish(user, why);
 }
 
 /* A mistyped device becomes a file in /dev, and a missing share a directory on the system disk. */
@@ -98,8 +185,10 @@ int transfer_export_snapshot(struct cluster_handle *c, json_t *snapshot, const c
 {
     struct exporting x = {
         .spec = {.cluster = c, .size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0)},
-        .link.spec = &x.spec,
-        .image = im};
+        .image = im,
+        .take_lock = PTHREAD_MUTEX_INITIALIZER,
+        .turn_lock = PTHREAD_MUTEX_INITIALIZER,
+        .turn_ended = PTHREAD_COND_INITIALIZER};
     TEXT_SET(x.spec.title, title);
     TEXT_SET(x.spec.volume, json_text_or(snapshot, "volume", ""));
     TEXT_SET(x.spec.volume_id, json_text_or(snapshot, "volume_id", ""));
@@ -112,13 +201,9 @@ int transfer_export_snapshot(struct cluster_handle *c, json_t *snapshot, const c
     if (check_place(im, why) < 0 || image_create(im, x.spec.size_bytes, why) < 0)
         return -1;
 
-    x.data = must_realloc(NULL, PACK_BYTES);
     task_expect("exported", x.spec.size_bytes);
-    int err = task_run(1, copy_all, &x, why);
-
-    export_close(&x.link);
-    free(x.data);
-    return err;
+    return task_run(EXPORT_THREADS, copy_pieces, &x, why) < 0 ? -1
+                                                              : task_run(1, finish_image, im, why);
 }
 
 static bool drop_snapshot(struct cluster_handle *c, const char *volume_id, const char *name,

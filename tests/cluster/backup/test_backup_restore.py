@@ -6,12 +6,13 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
 import nbd
 
-from backups import SMALL, connect, require_equal, volume_image
+from backups import SMALL, blocks_of, connect, require_equal, script_image, volume_image
 from hosts import refused
 from qbdtest import BLOCK, MIB, QBD, SCALE, main, require, rot, say, wait_until
 
@@ -105,20 +106,55 @@ def salvage_into_a_modified_volume(r):
     r.lack_only()
 
 
+def count_requests(r, *words):
+    """Runs a command, and returns the number of its NBD requests."""
+
+    def n_requests():
+        text = r.c.tool("metrics").stdout
+        return int(re.search(r"^qbd_frontend_requests_total\S* (\d+)", text, re.M)[1])
+
+    before = n_requests()
+    r.c.tool(*words)
+    return wait_until("the metrics count the requests", lambda: n_requests() - before)
+
+
+def incremental_backups_ask_only_for_changes(r):
+    """The volume has 2 TiB, and data in 40 regions. Each parent has left only a bookmark."""
+    size, stride, target = 2 << 40, 50 << 30, r.t.path("huge")
+    image = {at: r.t.random.randbytes(BLOCK) for at in range(0, 40 * stride, stride)}
+    r.c.create("huge", size, "--replicas", 1)
+    client = connect(r.c.uri_of("huge"))
+    for at, data in image.items():
+        client.pwrite(data, at)
+    r.c.tool("backup", "create", "huge", target)
+
+    # One block changes, one region gets its first data, and one loses its last.
+    for at in 0, stride + 300 * MIB:
+        image[at] = r.t.random.randbytes(BLOCK)
+        client.pwrite(image[at], at)
+    client.trim(BLOCK, 2 * stride)
+    del image[2 * stride]
+    client.shutdown()
+
+    n = count_requests(r, "backup", "create", "huge", target)
+    require(n < 20, f"the backup of three changed blocks has sent {n} requests")
+
+    # The volume has its old size again, but the data at its end is gone.
+    r.c.tool("volume", "resize", "huge", 38 * stride, "--shrink", "--yes")
+    r.c.tool("volume", "resize", "huge", size)
+    name = json.loads(r.c.tool("backup", "create", "huge", target, "--json").stdout)["name"]
+    expected = {at: data for at, data in image.items() if at < 38 * stride} | {None: size}
+    require_equal(script_image(r.t, target, name), expected, "the last backup")
+
+
 def empty_regions_take_few_requests(r):
     """The blocks lie at the borders of the 15 regions that one request scans."""
     region, n_regions, target = 256 * MIB, 1000, r.t.path("thin")
     offsets = [15 * region - BLOCK, 30 * region, 47 * region + MIB, n_regions * region - BLOCK]
     blocks = {offset: r.t.random.randbytes(BLOCK) for offset in offsets}
 
-    def n_requests():
-        text = r.c.tool("metrics").stdout
-        return int(re.search(r"^qbd_frontend_requests_total\S* (\d+)", text, re.M)[1])
-
     def run_counted(*words):
-        before = n_requests()
-        r.c.tool(*words)
-        n = wait_until("the metrics count the requests", lambda: n_requests() - before)
+        n = count_requests(r, *words)
         require(n < n_regions / 2, f"{words} has sent {n} requests")
 
     r.c.create("thin", n_regions * region, "--replicas", 1)
@@ -158,6 +194,38 @@ def all_daemons_restart(r):
     errors = process.communicate(timeout=120 * SCALE)[1]
     require(process.returncode == 0, errors)
     r.check("restarted")
+
+
+def is_idle(process):
+    threads = Path(f"/proc/{process.pid}/task").glob("*/stat")
+    return all(stat.read_text().rsplit(")")[-1].split()[0] == "S" for stat in threads)
+
+
+def unanswered_writes_are_repeated(r):
+    """An import reads on while its writes are under way. Here, they die with the front end."""
+    chunk = r.t.random.randbytes(BLOCK) + bytes(4 * MIB - BLOCK)
+    os.mkfifo(pipe := r.t.path("pipe"))
+    argv = [QBD, "volume", "import", pipe, "piped", "--replicas=1", "--format=raw"]
+    process = r.t.popen([*argv, "--dir", r.c.dir])
+
+    # The dense start makes the reservation cover the later blocks, so that nothing waits for them.
+    data = r.t.random.randbytes(16 * MIB) + bytes(16 * MIB)
+    with open(pipe, "wb") as source:
+        source.write(data)
+        source.flush()
+        wait_until("the import waits for its source", lambda: is_idle(process))
+        os.kill(r.c.pid("nbdserver-1"), signal.SIGSTOP)
+
+        source.write(chunk)
+        source.flush()
+        wait_until("the import has sent the chunk", lambda: is_idle(process))
+        r.c.kill("nbdserver-1")
+        r.c.restart("nbdserver-1")
+
+    require(process.wait(120 * SCALE) == 0, "the import has failed")
+    data += chunk
+    expected = blocks_of(0, data) | {None: len(data)}
+    require_equal(volume_image(r.c.uri_of("piped")), expected, "the imported volume")
 
 
 def a_job_outlasts_its_leaders(r):
@@ -245,9 +313,11 @@ def scenario(t):
         no_other_client_writes,
         salvage_into_a_modified_volume,
         all_daemons_restart,
+        unanswered_writes_are_repeated,
         a_job_outlasts_its_leaders,
         unreadable_block,
         empty_regions_take_few_requests,
+        incremental_backups_ask_only_for_changes,
     ):
         say(step.__name__)
         step(r)

@@ -85,6 +85,19 @@ def partial_files(t, a):
     require(not glob.glob(t.path("*.partial-*")), "the directory of a killed export is left")
 
 
+def raw_exports(t, a):
+    """A raw export needs no qemu, leaves no data in the page cache, and cleans up after errors."""
+    shell(a, f"head -c 40M /dev/urandom >dense; {IMPORT} dense dense --format raw")
+    shell(a, "PATH=/nowhere $(command -v qbd) volume export dense dense.raw")
+    if shell(a, "stat --file-system --format %T .").stdout.strip() != "tmpfs":
+        cached = int(shell(a, "fincore --bytes --noheadings --output RES dense.raw").stdout)
+        require(cached < 4 * MIB, f"the page cache has {cached} bytes of the image")
+    shell(a, "cmp dense dense.raw; rm dense dense.raw")
+
+    refused(shell(a, "ulimit -f 1024; qbd volume export dense x.raw", check=False), "too large")
+    require(not glob.glob(t.path("x.raw*")), "a part of an image is left")
+
+
 def long_stream(a):
     """The draft must grow, and the data does not end with a whole block."""
     shell(a, "echo a >long; truncate -s 1100M long; echo z >>long")
@@ -101,6 +114,7 @@ def scenario(t):
     interruptions(t, a)
     round_trips(t, a)
     partial_files(t, a)
+    raw_exports(t, a)
     long_stream(a)
 
 

@@ -247,6 +247,13 @@ def exported_formats(a):
     refuses(a, "qbd volume export vm nas:out.raw", "address of a server")
 
 
+def export_to_a_full_disk(t, a):
+    small = t.mount("full", 16 * MIB)
+    shell(a, f"head -c 40M /dev/urandom | {IMPORT} - dense --format raw")
+    refuses(a, f"qbd volume export dense {small}/dense.raw", "No space left")
+    require(os.listdir(small) == ["lost+found"], "a part of the image is left")
+
+
 def export_to_a_device(t, a):
     shell(a, "truncate -s 8M small; truncate -r disk.raw large")
     with loop_device(t.path("small")) as device:
@@ -287,6 +294,7 @@ def scenario(t):
     require(not a.json("volume", "list"), "a volume is left")
     exported_formats(a)
     export_to_a_device(t, a)
+    export_to_a_full_disk(t, a)
     a_fifo_waits_for_its_other_end(a)
 
 

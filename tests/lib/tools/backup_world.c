@@ -288,6 +288,27 @@ static json_t *describe(const struct world_snapshot *s)
                      "created_at", json_sprintf("%d-01-01T00:00:00Z", 2000 + s->year));
 }
 
+/* The path has the id of the newer snapshot, and its query has that of the older one. */
+static json_t *answer_for_changes(const char *path)
+{
+    char front[256];
+    snprintf(front, sizeof front, "%.*s", (int)strcspn(path, "?"), path);
+    const struct world_snapshot *newer = find_snapshot(front);
+    const struct world_snapshot *older = find_snapshot(strchr(path, '?'));
+    if (!newer || !older)
+        return NULL;
+
+    json_t *extents = json_array();
+    for (unsigned i = 0; i < WORLD_BLOCKS; i++) {
+        uint64_t block = i / REGION_DATA_BLOCKS * MAP_BLOCKS + i % REGION_DATA_BLOCKS;
+        if (newer->image.block[i] != older->image.block[i])
+            json_array_append_new(extents,
+                                  json_pack("{sI si}", "offset", (json_int_t)block * BLOCK_SIZE,
+                                            "length", BLOCK_SIZE));
+    }
+    return json_pack("{so sn}", "extents", extents, "next_offset");
+}
+
 static json_t *answer_for_snapshots(const char *method, const char *path)
 {
     struct world_snapshot *s = find_snapshot(path);
@@ -325,6 +346,8 @@ json_t *fake_cluster_call(struct cluster_handle *c, const char *method, json_t *
     if (json_object_get(body, "name"))
         TEXT_SET(world.restored_name, json_text_or(body, "name", ""));
     json_decref(body);
+    if (strstr(path, "/changes?"))
+        return answer_for_changes(path);
     if (strstr(path, "/snapshots"))
         return answer_for_snapshots(method, path);
     if (strstr(path, "?name="))
@@ -384,12 +407,14 @@ int fake_export_flush(struct export_link *l, struct why *why)
 int fake_export_write(struct export_link *l, uint64_t region, const struct pack *p, uint8_t *data,
                       struct why *why)
 {
-    for (size_t i = 0; i < p->n_blocks; i++, data += BLOCK_SIZE) {
+    for (size_t i = 0; i < p->n_blocks; i++) {
+        const uint8_t *block = data + i * BLOCK_SIZE;
         if (p->place[i] == PLACE_NONE)
             continue;
-        assert(p->place[i] < REGION_DATA_BLOCKS && memcmp(data, data + 1, BLOCK_SIZE - 1) == 0);
-        blocks_of(l, region)[p->place[i]] = data[0];
+        assert(p->place[i] < REGION_DATA_BLOCKS && memcmp(block, block + 1, BLOCK_SIZE - 1) == 0);
+        blocks_of(l, region)[p->place[i]] = block[0];
     }
+    free(data);
     return fake_export_flush(l, why);
 }
 

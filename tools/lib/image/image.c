@@ -125,9 +125,11 @@ static int open_file(struct image *im, struct why *why)
         return -1;
 
     /* qemu rounds the length of a raw file up to a sector, which would hide a cut. */
-    if (is_raw)
+    if (is_raw) {
         im->source.size_bytes =
             min_u64(im->source.size_bytes, (uint64_t)lseek(im->fd, 0, SEEK_END));
+        im->source.raw_fd = im->fd;
+    }
     im->size_bytes = im->source.size_bytes;
     return 0;
 }

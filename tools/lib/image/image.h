@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Reads or writes a disk image from its start to its end. qemu-nbd handles a file. A stream and
- * an NBD export have raw data. The functions return 0, or -1 with the reason in `why`. */
+/* Reads or writes a disk image from its start to its end. qemu-nbd handles the formats of files.
+ * The data of a raw file does not pass through it. A stream and an NBD export have raw data too.
+ * The functions return 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_LIB_IMAGE_IMAGE_H
 #define QBD_TOOLS_LIB_IMAGE_IMAGE_H
 
@@ -28,11 +29,12 @@ struct image {
     char temporary[PATH_MAX]; /* The path of a new file until it is complete, or "". */
 
     /* Private: */
-    struct nbd_source source; /* It is not connected for a stream. A new file is written to it. */
+    struct nbd_source source; /* A stream and a new raw file do not connect it. */
     pid_t server;             /* The process of qemu-nbd, if it is positive. */
     int fd;
     int lock_fd;           /* From partial_lock(), if `temporary` is set. */
     uint64_t stored_bytes; /* The space of the file, which sets the limits of qemu's programs. */
+    uint64_t cached_bytes; /* What was written since the page cache was last emptied. */
     struct source_use use;
     uint64_t checksum; /* Of the data that was read, if is_read_twice is set. */
     bool tests_type;   /* The data is raw, and the user has not said so. */

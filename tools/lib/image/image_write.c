@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <libnbd.h>
 #include <poll.h>
+#include <signal.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -13,6 +14,8 @@
 #include "tools/lib/image/image_internal.h"
 #include "tools/lib/transfer/partial.h"
 #include "tools/lib/transfer/target.h"
+
+#define WRITE_BEHIND_BYTES (16u << 20)
 
 static int format_file(const struct image *im, const char *path, struct why *why)
 {
@@ -29,6 +32,9 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
 {
     char path[PATH_MAX];
     struct stat st;
+
+    /* A limit on the size of files must give an error, after which the command cleans up. */
+    signal(SIGXFSZ, SIG_IGN);
 
     int is_stream = image_open_stream(im, true, why);
     im->size_bytes = size_bytes;
@@ -62,6 +68,9 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
         (im->fd = open(im->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600)) < 0)
         return image_fail(im, "create", errno, why);
 
+    if (strcmp(im->format, "raw") == 0)
+        return ftruncate(im->fd, (off_t)size_bytes) < 0 ? image_fail(im, "create", errno, why) : 0;
+
     snprintf(path, sizeof path, ".%s", strrchr(im->temporary, '/'));
     if (format_file(im, path, why) < 0 || image_start_server(im, SANDBOX_FILE, why) < 0)
         return -1;
@@ -70,6 +79,34 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
         return why_set(why, "the format %s cannot have the size of this volume; choose qcow2",
                        im->format);
     return 0;
+}
+
+/* The drive writes one batch while the next one is collected, and the earlier batches leave the
+ * page cache. Unlike O_DIRECT, this works on every file system, and joins scattered blocks. */
+static int write_behind(struct image *im, uint64_t written_bytes, struct why *why)
+{
+    im->cached_bytes += written_bytes;
+    if (im->cached_bytes < WRITE_BEHIND_BYTES)
+        return 0;
+    im->cached_bytes = 0;
+
+    /* A pipe has no cache. Any other error must count now, because fsync() would not repeat it. */
+    if (sync_file_range(im->fd, 0, 0, SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE) < 0)
+        return errno == ESPIPE || errno == ENOSYS ? 0 : image_fail(im, "write to", errno, why);
+    posix_fadvise(im->fd, 0, 0, POSIX_FADV_DONTNEED);
+    return 0;
+}
+
+static int write_raw_file(struct image *im, uint64_t offset, const uint8_t *data, size_t len,
+                          struct why *why)
+{
+    for (size_t done = 0; done < len;) {
+        ssize_t n = pwrite(im->fd, data + done, len - done, (off_t)(offset + done));
+        if (n < 0)
+            return image_fail(im, "write to", errno, why);
+        done += (size_t)n;
+    }
+    return write_behind(im, len, why);
 }
 
 /* With NULL as `data`, it writes zeroes. */
@@ -82,6 +119,8 @@ static int write_stream(struct image *im, const uint8_t *data, uint64_t len, str
         ssize_t n = write(im->fd, data ? data + done : zeroes, min_u64(len - done, sizeof zeroes));
         if (n < 0)
             return image_fail(im, "write to", errno, why);
+        if (write_behind(im, (uint64_t)n, why) < 0)
+            return -1;
         done += (uint64_t)n;
     }
 
@@ -95,7 +134,9 @@ int image_write(struct image *im, uint64_t offset, const uint8_t *data, size_t l
     if (im->source.nbd)
         return nbd_pwrite(im->source.nbd, data, len, offset, 0) < 0
                    ? image_fail(im, "write to", nbd_get_errno(), why)
-                   : 0;
+                   : write_behind(im, len, why);
+    if (im->temporary[0])
+        return write_raw_file(im, offset, data, len, why);
     return write_stream(im, NULL, offset - im->position, why) < 0
                ? -1
                : write_stream(im, data, len, why);
@@ -111,12 +152,17 @@ static int finish_stream(struct image *im, struct why *why)
 
 int image_finish(struct image *im, struct why *why)
 {
-    if (!im->source.nbd)
+    if (!im->temporary[0])
         return finish_stream(im, why);
 
-    if (nbd_flush(im->source.nbd, 0) < 0)
+    if (im->source.nbd && nbd_flush(im->source.nbd, 0) < 0)
         return image_fail(im, "write to", nbd_get_errno(), why);
     image_stop_server(im);
+
+    /* The data must be durable before the file has its name. */
+    if (fsync(im->fd) < 0)
+        return image_fail(im, "write to", errno, why);
+    posix_fadvise(im->fd, 0, 0, POSIX_FADV_DONTNEED);
 
     /* NFS cannot rename without replacing. */
     bool is_named = renameat2(AT_FDCWD, im->temporary, AT_FDCWD, im->name, RENAME_NOREPLACE) == 0 ||

@@ -217,24 +217,46 @@ int nbd_source_find_data(struct nbd_source *s, uint64_t offset, struct nbd_sourc
     return find_data_before(s, offset, s->size_bytes, ret, why);
 }
 
+static int read_raw_file(const struct nbd_source *s, uint8_t *data, size_t len, uint64_t offset,
+                         struct why *why)
+{
+    for (size_t done = 0; done < len;) {
+        ssize_t n = pread(s->raw_fd, data + done, len - done, (off_t)(offset + done));
+        if (n <= 0)
+            return why_set(why, "%s", n < 0 ? strerror(errno) : "it has become shorter");
+        done += (size_t)n;
+    }
+    return task_check(why);
+}
+
+static int request_range(struct nbd_source *s, uint8_t *data, size_t len, uint64_t offset,
+                         struct why *why)
+{
+    nbd_completion_callback reply = {.callback = on_reply, .user_data = s};
+    for (size_t done = 0, n; done < len; done += n) {
+        n = min_u64(len - done, s->request_bytes);
+        int64_t cookie = nbd_aio_pread(s->nbd, data + done, n, offset + done, reply, 0);
+        if (await_replies(s, cookie, DEPTH, why) < 0)
+            return -1;
+    }
+    return 0;
+}
+
 int nbd_source_read(struct nbd_source *s, uint8_t *data, size_t len, uint64_t offset,
                     struct why *why)
 {
-    nbd_completion_callback reply = {.callback = on_reply, .user_data = s};
     struct nbd_source_range r;
 
-    for (uint64_t at = offset; at < offset + len;) {
+    for (uint64_t at = offset; at < offset + len; at = r.end) {
         if (find_data_before(s, at, offset + len, &r, why) < 0)
             return -1;
         memset(data + (at - offset), 0, r.start - at);
 
-        for (at = r.start; at < r.end;) {
-            size_t n = min_u64(r.end - at, s->request_bytes);
-            int64_t cookie = nbd_aio_pread(s->nbd, data + (at - offset), n, at, reply, 0);
-            if (await_replies(s, cookie, DEPTH, why) < 0)
-                return -1;
-            at += n;
-        }
+        uint8_t *to = data + (r.start - offset);
+        int err = s->raw_fd > 0 ? read_raw_file(s, to, r.end - r.start, r.start, why)
+                                : request_range(s, to, r.end - r.start, r.start, why);
+        if (err)
+            return -1;
     }
     return await_replies(s, 0, 0, why);
 }

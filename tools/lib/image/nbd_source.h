@@ -21,6 +21,9 @@ struct nbd_source_range {
 struct nbd_source {
     struct nbd_handle *nbd;
     uint64_t size_bytes;
+    /* If it is positive, this file has the bytes of the export. The server then gives only the map.
+     */
+    int raw_fd;
     /* Private: */
     bool is_remote;
     int error; /* The errno of the first request that has failed. */

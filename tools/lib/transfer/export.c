@@ -5,10 +5,12 @@
 
 #include <libnbd.h>
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "base/tls/pki.h"
 #include "base/util/bits.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/lib/admin/client_nbd.h"
 #include "tools/lib/admin/pinned_tls.h"
@@ -26,6 +28,23 @@
 #define PAUSE_MS 250u
 #define ATTEMPTS_MIN 3u
 #define DEPTH 32
+
+struct export_job {
+    const char *verb;
+    int (*run)(struct export_link *link, struct export_job *job, struct why *why);
+    uint64_t start; /* The offset of the region. */
+    struct export_link *link;
+    /* For reading and writing. */
+    const struct pack *pack;
+    const struct mirror_batch *batch;
+    uint8_t *data;
+    bool writes;
+    bool is_sent;      /* The present connection has got all requests of the pack. */
+    unsigned n_open;   /* The requests without a reply. */
+    unsigned n_behind; /* How many writes run_writes() may leave unfinished. */
+    /* For block status. Each array has an element for the allocation, and one for the bitmap. */
+    uint64_t end, known_until[2], *bits[2];
+};
 
 static int nbd_failed(struct why *why)
 {
@@ -51,12 +70,35 @@ static int wait_for_server(struct nbd_handle *nbd, struct why *why)
 
 /* ---- connecting ---- */
 
-void export_close(struct export_link *link)
+/* The next connection gets the unfinished writes again. */
+static void disconnect(struct export_link *link)
 {
     if (link->nbd && nbd_aio_is_ready(link->nbd))
         nbd_aio_disconnect(link->nbd, 0);
     nbd_close(link->nbd);
     link->nbd = NULL;
+
+    for (unsigned i = 0; i < link->n_unfinished; i++)
+        link->unfinished[i]->is_sent = false;
+}
+
+static void drop_oldest_write(struct export_link *link)
+{
+    struct export_job *oldest = link->unfinished[0];
+    free((struct pack *)oldest->pack);
+    free(oldest->data);
+    free(oldest);
+
+    link->n_unfinished--;
+    for (unsigned i = 0; i < link->n_unfinished; i++)
+        link->unfinished[i] = link->unfinished[i + 1];
+}
+
+void export_close(struct export_link *link)
+{
+    disconnect(link);
+    while (link->n_unfinished > 0)
+        drop_oldest_write(link);
 }
 
 /* Stores the front end that comes `turn` places after the front end of this host in *ret. Returns
@@ -189,7 +231,7 @@ static enum answer try_all_frontends(struct export_link *link, struct why *why)
         if (answer == ANSWER_READY)
             return answer;
 
-        export_close(link);
+        disconnect(link);
         if (answer >= best) {
             best = answer;
             *why = cause;
@@ -234,65 +276,53 @@ int export_offers_bitmap(struct export_link *link, struct why *why)
 
 /* ---- requests ---- */
 
-struct export_job {
-    const char *verb;
-    int (*run)(struct export_link *link, struct export_job *job, struct why *why);
-    uint64_t start; /* The offset of the region. */
-    int error;      /* The errno of the first request that has failed. */
-    /* For reading and writing. */
-    const struct pack *pack;
-    const struct mirror_batch *batch;
-    uint8_t *data;
-    bool writes;
-    /* For block status. Each array has an element for the allocation, and one for the bitmap. */
-    uint64_t end, known_until[2], *bits[2];
-};
-
 static int on_done(void *user, int *error)
 {
     struct export_job *job = user;
-    if (!job->error)
-        job->error = *error;
+    job->n_open--;
+    if (!job->link->error)
+        job->link->error = *error;
     return 1;
 }
 
 static nbd_completion_callback completion(struct export_job *job)
 {
+    job->n_open++;
     return (nbd_completion_callback){.callback = on_done, .user_data = job};
 }
 
 /* Waits until at most `depth` requests are in flight. `cookie` is that of the latest request. */
-static int drain(struct export_link *link, struct export_job *job, int64_t cookie, int depth,
-                 struct why *why)
+static int drain(struct export_link *link, int64_t cookie, int depth, struct why *why)
 {
     if (cookie < 0)
         return nbd_failed(why);
-    while (!job->error && nbd_aio_in_flight(link->nbd) > depth)
+    while (!link->error && nbd_aio_in_flight(link->nbd) > depth)
         if (wait_for_server(link->nbd, why) < 0)
             return -1;
-    return job->error ? why_set(why, "%s", strerror(job->error)) : 0;
+    return link->error ? why_set(why, "%s", strerror(link->error)) : 0;
 }
 
 /* Runs a job, and repeats it through the next front end if it fails. Every job is safe to repeat: a
  * snapshot does not change, and a restore gives a block only one value. */
-static int perform(struct export_link *link, struct export_job *job, struct why *why)
+static int run_with_retries(struct export_link *link, struct export_job *job, struct why *why)
 {
     struct why cause;
     uint64_t until_ms = clock_now_ms() + retry_timeout_ms(link->spec);
+    job->link = link;
     for (unsigned attempt = 1;; attempt++, link->turn++) {
         if (!link->nbd && connect_link(link, why) < 0)
             return -1;
 
-        job->error = 0;
+        link->error = 0;
         if (job->run(link, job, &cause) == 0) {
             task_advance(0);
             return 0;
         }
 
-        int error = job->error;
+        int error = link->error;
         bool is_unreadable = error == EIO && job->pack && !job->writes;
         if (!is_unreadable || nbd_aio_in_flight(link->nbd) > 0)
-            export_close(link); /* No request may refer to the job any longer. */
+            disconnect(link); /* No request may refer to the job any longer. */
         if (is_unreadable)
             return EXPORT_UNREADABLE;
 
@@ -307,9 +337,10 @@ static int perform(struct export_link *link, struct export_job *job, struct why 
     }
 }
 
-static int run_transfer(struct export_link *link, struct export_job *job, struct why *why)
+static int send_pack(struct export_link *link, struct export_job *job, struct why *why)
 {
     const struct pack *p = job->pack;
+    job->n_open = 0;
     for (uint32_t i = 0, n; i < p->n_blocks; i += n ? n : 1) {
         n = (uint32_t)min_u64(pack_run(p, i), ENTRY_MAX_BLOCKS);
         if (n == 0)
@@ -321,18 +352,61 @@ static int run_transfer(struct export_link *link, struct export_job *job, struct
         int64_t cookie = job->writes
                              ? nbd_aio_pwrite(link->nbd, at, len, offset, completion(job), 0)
                              : nbd_aio_pread(link->nbd, at, len, offset, completion(job), 0);
-        if (drain(link, job, cookie, DEPTH, why) < 0)
+        if (drain(link, cookie, DEPTH, why) < 0)
             return -1;
     }
 
-    return drain(link, job, 0, 0, why);
+    job->is_sent = true;
+    return 0;
+}
+
+static int run_writes(struct export_link *link, struct export_job *job, struct why *why)
+{
+    for (unsigned i = 0; i < link->n_unfinished; i++)
+        if (!link->unfinished[i]->is_sent && send_pack(link, link->unfinished[i], why) < 0)
+            return -1;
+
+    while (!link->error) {
+        while (link->n_unfinished > 0 && link->unfinished[0]->n_open == 0)
+            drop_oldest_write(link);
+
+        /* libnbd sends only during its calls, so the socket must have taken all data. */
+        bool is_sending = nbd_aio_get_direction(link->nbd) & LIBNBD_AIO_DIRECTION_WRITE;
+        if (link->n_unfinished <= job->n_behind && !is_sending)
+            return 0;
+        if (wait_for_server(link->nbd, why) < 0)
+            return -1;
+    }
+    return why_set(why, "%s", strerror(link->error));
+}
+
+/* After a failure, the link has no unfinished write. */
+static int await_writes(struct export_link *link, unsigned n_behind, struct why *why)
+{
+    struct export_job job = {.verb = "write to", .run = run_writes, .n_behind = n_behind};
+    if (link->n_unfinished == 0 || run_with_retries(link, &job, why) == 0)
+        return 0;
+
+    export_close(link);
+    return -1;
+}
+
+/* A job sees the effect of all earlier writes, and their errors are not taken for its own. */
+static int perform(struct export_link *link, struct export_job *job, struct why *why)
+{
+    return await_writes(link, 0, why) < 0 ? -1 : run_with_retries(link, job, why);
+}
+
+static int run_read(struct export_link *link, struct export_job *job, struct why *why)
+{
+    return send_pack(link, job, why) < 0 ? -1 : drain(link, 0, 0, why);
 }
 
 /* An outage or a deleted snapshot can also cause EIO, but then the block status fails too. */
 int export_read(struct export_link *link, uint64_t region, const struct pack *pack, uint8_t *data,
                 struct why *why)
 {
-    struct export_job job = {"read", run_transfer, region * MAP_BYTES, .pack = pack, .data = data};
+    struct export_job job = {"read", run_read, region * MAP_BYTES, .pack = pack, .data = data};
     int result = EXPORT_UNREADABLE;
     for (unsigned attempt = 0; attempt < 2 && result == EXPORT_UNREADABLE; attempt++) {
         uint64_t allocated = 0, dirty = 0;
@@ -347,14 +421,19 @@ int export_read(struct export_link *link, uint64_t region, const struct pack *pa
 int export_write(struct export_link *link, uint64_t region, const struct pack *pack, uint8_t *data,
                  struct why *why)
 {
-    struct export_job job = {"write to",   run_transfer, region * MAP_BYTES,
-                             .pack = pack, .data = data, .writes = true};
-    return perform(link, &job, why);
+    struct pack *copy = must_realloc(NULL, sizeof *copy);
+    struct export_job *job = must_realloc(NULL, sizeof *job);
+    *copy = *pack;
+    *job = (struct export_job){
+        .start = region * MAP_BYTES, .link = link, .pack = copy, .data = data, .writes = true};
+
+    link->unfinished[link->n_unfinished++] = job;
+    return await_writes(link, EXPORT_WRITES_BEHIND, why);
 }
 
 static int run_zero(struct export_link *link, struct export_job *job, struct why *why)
 {
-    return drain(link, job,
+    return drain(link,
                  nbd_aio_zero(link->nbd, job->end - job->start, job->start, completion(job), 0), 0,
                  why);
 }
@@ -385,11 +464,11 @@ static int run_batch(struct export_link *link, struct export_job *job, struct wh
             cookie = nbd_aio_zero(link->nbd, len, offset, completion(job), 0);
         }
 
-        if (drain(link, job, cookie, DEPTH, why) < 0)
+        if (drain(link, cookie, DEPTH, why) < 0)
             return -1;
     }
 
-    return drain(link, job, 0, 0, why);
+    return drain(link, 0, 0, why);
 }
 
 int export_write_batch(struct export_link *link, const struct mirror_batch *batch,
@@ -401,7 +480,7 @@ int export_write_batch(struct export_link *link, const struct mirror_batch *batc
 
 static int run_flush(struct export_link *link, struct export_job *job, struct why *why)
 {
-    return drain(link, job, nbd_aio_flush(link->nbd, completion(job), 0), 0, why);
+    return drain(link, nbd_aio_flush(link->nbd, completion(job), 0), 0, why);
 }
 
 int export_flush(struct export_link *link, struct why *why)
@@ -436,7 +515,7 @@ static int run_status(struct export_link *link, struct export_job *job, struct w
     for (uint64_t at; (at = min_u64(job->known_until[0], job->known_until[1])) < job->end;) {
         int64_t cookie =
             nbd_aio_block_status(link->nbd, job->end - at, at, extents, completion(job), 0);
-        if (drain(link, job, cookie, 0, why) < 0)
+        if (drain(link, cookie, 0, why) < 0)
             return -1;
 
         if (min_u64(job->known_until[0], job->known_until[1]) == at)
@@ -474,7 +553,7 @@ static int run_first_extent(struct export_link *link, struct export_job *job, st
     job->known_until[0] = job->start;
     int64_t cookie = nbd_aio_block_status(link->nbd, job->end - job->start, job->start, extent,
                                           completion(job), LIBNBD_CMD_FLAG_REQ_ONE);
-    return drain(link, job, cookie, 0, why);
+    return drain(link, cookie, 0, why);
 }
 
 int export_count_empty(struct export_link *link, uint64_t region, uint8_t *ret_n, struct why *why)

@@ -33,6 +33,10 @@ struct export_spec {
     char bitmap[64]; /* The context of the dirty bitmap, or "". */
 };
 
+/* export_write() returns while up to this many packs are under way. The volume then has work while
+ * the caller prepares the next pack. */
+#define EXPORT_WRITES_BEHIND 2u
+
 /* The caller sets `spec`, and zeroes the rest. */
 struct export_link {
     const struct export_spec *spec;
@@ -40,8 +44,13 @@ struct export_link {
     unsigned turn;
     bool was_refused; /* A front end has refused the export or not known it, and none serves it. */
     bool lacks_space; /* A write has failed with ENOSPC. */
+    /* Private: */
+    int error; /* The errno of the first request that has failed. */
+    struct export_job *unfinished[EXPORT_WRITES_BEHIND + 1]; /* The writes, oldest first. */
+    unsigned n_unfinished;
 };
 
+/* It abandons the unfinished writes. */
 void export_close(struct export_link *link);
 /* Connects anew. Returns 1 if the server offers spec->bitmap, and 0 if not. */
 MUST_USE int export_offers_bitmap(struct export_link *link, struct why *why);
@@ -59,6 +68,8 @@ MUST_USE int export_count_empty(struct export_link *link, uint64_t region, uint8
  * pack->n_blocks blocks. */
 MUST_USE int export_read(struct export_link *link, uint64_t region, const struct pack *pack,
                          uint8_t *data, struct why *why);
+/* It takes over `data`, which is from malloc(). The write is complete only after another kind of
+ * call has succeeded, such as export_flush(). Any later call may therefore report its failure. */
 MUST_USE int export_write(struct export_link *link, uint64_t region, const struct pack *pack,
                           uint8_t *data, struct why *why);
 /* Makes n_blocks blocks of the region read as zeroes, from its block `first` on. */

@@ -140,7 +140,12 @@ static int sync_in_pieces(int fd, size_t len)
             return -errno; /* fsync() would not report this error again. */
         target_note_progress();
     }
-    return fsync(fd) < 0 ? -errno : 0;
+    if (fsync(fd) < 0)
+        return -errno;
+
+    /* A backup must not push the data of the volumes out of the page cache. */
+    posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+    return 0;
 }
 
 static int write_new_file(int objects, int folder, const char *name, const struct blob *data)

@@ -3,6 +3,7 @@
 #include "tools/lib/transfer/task.h"
 
 #include <inttypes.h>
+#include <malloc.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
@@ -16,6 +17,8 @@
 #define NOTICE_MS 60000u /* Between two notices about a wait. */
 #define JSON_LINE_MS 1000u
 #define LINE_WIDTH 79
+#define REUSED_BUFFER_MAX_BYTES (16 << 20)
+#define FREE_HEAP_MAX_BYTES (32 << 20)
 
 static atomic_int caught_signal;
 static atomic_bool is_interrupted, has_failed;
@@ -49,6 +52,11 @@ void task_begin(enum progress_style style, uint64_t rate_bytes_per_s)
     for (size_t i = 0; i < ARRAY_LEN(signals); i++)
         if (sigaction(signals[i], NULL, &old) == 0 && old.sa_handler != SIG_IGN)
             sigaction(signals[i], &action, NULL);
+
+    /* Each pack gets new buffers. If the allocator returned them to the kernel, every page of a
+     * transfer would cost a page fault. */
+    mallopt(M_MMAP_THRESHOLD, REUSED_BUFFER_MAX_BYTES);
+    mallopt(M_TRIM_THRESHOLD, FREE_HEAP_MAX_BYTES);
 
     progress.style = style;
     progress.json_line_ms = clock_now_ms();
