@@ -55,7 +55,14 @@ def fio(system, common, jobs, until=None):
         call(*argv)
     text = report.read_text()  # The engines write their messages before the report.
     results = json.loads(text[text.index("{") :])["jobs"]
-    return [result[job["rw"].removeprefix("rand")] for job, result in zip(jobs, results)]
+    return [figures_of(job, result) for job, result in zip(jobs, results)]
+
+
+def figures_of(job, result):
+    """A mixed job has only the sums of its reads and writes."""
+    if job["rw"] == "randrw":
+        return {key: result["read"][key] + result["write"][key] for key in ("iops", "total_ios")}
+    return result[job["rw"].removeprefix("rand")]
 
 
 def seconds(action, *args, **kw):

@@ -21,6 +21,7 @@ import nbd
 
 MIB = 1 << 20
 START_S = 300
+CONVERT = "qemu-img", "convert", "-f", "raw", "-O", "raw"
 
 
 def call(*argv, **kw):
@@ -174,6 +175,15 @@ class Qbd(System):
     def snapshot(self, name):
         self.qbd("snapshot", "create", f"{name}@bench")
 
+    def import_image(self, image, name):
+        self.qbd("volume", "import", image, name)
+
+    def export_image(self, name, image):
+        self.qbd("volume", "export", name, image)
+
+    def delete_import(self, name):
+        self.qbd("volume", "delete", name, "--now", "--yes")
+
     def wait_for_holder(self, volume, host):
         """A command may have opened the volume on another host. It then moves to its client."""
         end = time.monotonic() + START_S
@@ -238,6 +248,19 @@ class QemuNbd(System):
 
     def delete(self, name):
         os.truncate(f"{self.dir}/{name}", 0)
+
+    def import_image(self, image, name):
+        if name not in self.volumes:
+            self.volumes[name] = self.create(name, os.path.getsize(image) // MIB)
+        call(*CONVERT, "-n", "--target-is-zero", image, self.volumes[name]["uri"])
+
+    def export_image(self, name, image):
+        call(*CONVERT, self.volumes[name]["uri"], image)
+
+    def delete_import(self, name):
+        """The server stays, and gets an empty file of the same size."""
+        path = f"{self.dir}/{name}"
+        sparse_file(path, os.path.getsize(path) // MIB)
 
 
 class Bare(System):
@@ -327,3 +350,12 @@ class Ceph(System):
 
     def snapshot(self, name):
         call("rbd", "snap", "create", f"{name}@bench", timeout=START_S)
+
+    def import_image(self, image, name):
+        options = "--no-progress", "--image-feature", "layering"
+        call("rbd", "import", *options, image, name, timeout=START_S)
+
+    def export_image(self, name, image):
+        call("rbd", "export", "--no-progress", name, image, timeout=START_S)
+
+    delete_import = delete
