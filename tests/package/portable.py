@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test helpers: the portable build of these programs, and systems that lack its libraries."""
 import functools
+import glob
+import os
 from collections import namedtuple
 
 import deb
@@ -18,6 +20,11 @@ done | sort -u
 
 @functools.cache
 def build():
+    """Packages this build with this machine's libraries. To test the files of a release instead,
+    set QBD_PORTABLE to the folder with the results of build-portable."""
+    if folder := os.environ.get("QBD_PORTABLE"):
+        return Files(*(glob.glob(f"{folder}/*.{end}")[0] for end in ("tar.gz", "deb", "rpm")))
+
     deb.need("patchelf", "rpmbuild")
     script = f"{deb.SOURCE}/tools/packaging/build-portable"
     files = Files(*run([script, deb.BUILD], timeout=1200).stdout.splitlines())

@@ -15,6 +15,7 @@ from pathlib import Path
 sys.path.append(os.path.join(os.path.dirname(__file__), "..", "csi"))
 
 import deb  # noqa: E402
+import portable  # noqa: E402
 from kube import unpack  # noqa: E402
 from qbdtest import MIB, main, require, run, say, wait_until  # noqa: E402
 
@@ -86,9 +87,8 @@ def enter_namespaces():
 
 def build_image(t):
     deb.need("mmdebstrap")
-    paths = run([f"{PACKAGING}/build-portable", deb.BUILD], 900).stdout.splitlines()
-    packages = [path for path in paths if path.endswith(".deb")]
-    return run([f"{PACKAGING}/build-image", "--output", t.dir, *packages], 1800).stdout.strip()
+    package = portable.build().deb
+    return run([f"{PACKAGING}/build-image", "--output", t.dir, package], 1800).stdout.strip()
 
 
 class Containerd:
