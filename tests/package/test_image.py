@@ -146,8 +146,10 @@ def check_system_files(containerd):
 
 
 def low_port_network(t):
-    """Returns a network namespace in which each client gets a low port, as the server demands."""
+    """Returns a network namespace in which each client gets a low port, as the server demands.
+    Like a pod, it has an address of its own, without which the server resolves no address."""
     script = """ip link set lo up
+        ip address add 192.0.2.1/32 dev lo
         echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start
         echo 600 1023 >/proc/sys/net/ipv4/ip_local_port_range
         echo ready; exec sleep infinity"""
