@@ -63,13 +63,19 @@ wait $!
 
 
 # The server of a ReadWriteMany claim must answer a call of the procedure NULL of NFS version 4.
+# The relay answers that call itself, so both are asked.
 NFS_CALL = struct.pack(">11I", 1 << 31 | 40, 1, 0, 2, 100003, 4, 0, 0, 0, 0, 0)
 NFS_REPLY = struct.pack(">7I", 1 << 31 | 24, 1, 1, 0, 0, 0, 0)
 NFS_SERVER = """
+mkdir -p /run/share
+touch /run/share/nodes
 HOSTNAME=server bash nfs-server.sh >nfs.log 2>&1 &
-until (exec 3<>/dev/tcp/127.0.0.1/7449 && cat call >&3 && head -c 28 <&3) >reply && [ -s reply ]; do
-    kill -0 $! || { cat nfs.log >&2; exit 1; }
-    sleep 0.1
+for port in 2050 7449; do
+    until (exec 3<>/dev/tcp/127.0.0.1/$port && cat call >&3 && head -c 28 <&3) >reply$port &&
+        [ -s reply$port ]; do
+        kill -0 $! || { cat nfs.log >&2; exit 1; }
+        sleep 0.1
+    done
 done
 """
 
@@ -169,7 +175,9 @@ def check_nfs_server(t, containerd):
     ]
     containerd.run("bash", "-ec", NFS_SERVER, more_options=options)
 
-    require((containerd.data / "reply").read_bytes() == NFS_REPLY, "the NFS server has refused")
+    for port in 2050, 7449:
+        reply = (containerd.data / f"reply{port}").read_bytes()
+        require(reply == NFS_REPLY, f"the NFS server has refused the call at the port {port}")
     log = (containerd.data / "nfs.log").read_text()
     require(":CRIT :" not in log, f"the NFS server has no export, or no locks: {log}")
     say("the NFS server answers")
