@@ -321,6 +321,11 @@ static void on_link_down(struct step *x, uint32_t i)
     struct proposer *p = x->p;
     if (i >= p->params.n_replicas || !proposer_linked(p, i))
         return;
+
+    /* F25: a member that had its stream until now is not too slow, so it needs no rest. */
+    if (p->replica[i].stream == STREAM_OPEN)
+        p->replica[i].pace = (struct member_pace){0};
+
     p->replica[i].stream = STREAM_DOWN;
     proposer_forget_asked(x, i, false);
 }
@@ -539,6 +544,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
     }
 
     proposer_serve_witness(&x);
+    proposer_update_pace(&x);
 
     /* The step has found a voter without a link, so ask the driver for one. */
     if (p->want_links) {

@@ -57,6 +57,27 @@ enum proposer_stream {
     STREAM_BEHIND,
 };
 
+/* How a member that is behind gains on the writes (proposer_pace.c). */
+struct member_pace {
+    bool is_returning; /* It was without a stream, and has not caught up since. */
+    uint64_t slot;     /* The highest position that it has reported meanwhile. */
+    struct {
+        uint64_t began_ns; /* 0 if no round is running. */
+        uint64_t slot, bytes_total;
+    } round;
+    uint64_t bytes_per_s; /* The rate of writes that lets it gain, or 0 if it sets no pace. */
+    uint64_t paced_since_ns, rests_until_ns;
+    uint64_t hopeful_ns; /* Since then, it has gained nothing at the slowest pace. */
+};
+
+/* The limit that such members put on the group's writes. */
+struct write_pace {
+    uint64_t bytes_per_s; /* 0 means no limit. */
+    uint64_t least_bytes_per_s;
+    uint64_t next_write_ns;
+    bool is_awaited; /* A write waits for next_write_ns. */
+};
+
 struct proposer_replica {
     struct uuid identity;
     enum proposer_stream stream;
@@ -89,6 +110,7 @@ struct proposer_replica {
     uint64_t beat_commit;
     uint64_t behind_commit; /* its commit slot when the stream became BEHIND */
     uint64_t reopen_at_ns;  /* the earliest time to reopen the stream */
+    struct member_pace pace;
     uint64_t applied;
     /* `credits` reflect the entries through this slot. A replica computes the credits of a BEAT_ACK
      * before it applies what the BEAT announces, so this is `applied` of the previous BEAT_ACK. */
@@ -206,6 +228,7 @@ struct proposer {
      */
     uint64_t stable_at[POSITION_PARITY + 1];
     struct witness_stream witness;
+    struct write_pace pace;
     uint64_t size_blocks; /* the group's size at creation */
     uint64_t attempt_deadline_ns, retry_at_ns, next_beat_ns;
     uint64_t slowest_promise_ns; /* the longest wait for a promise since it last served */
@@ -373,8 +396,8 @@ void proposer_set_retention(struct proposer *p, uint64_t now_ns, uint64_t bytes,
  * is valid once the state is SERVING. */
 uint64_t proposer_size_blocks(const struct proposer *p);
 
-/* Returns the time of an additional PROPOSER_TICK that deferred entries need, or 0 if there are
- * none. */
+/* Returns the time of an additional PROPOSER_TICK that deferred entries or paced writes need,
+ * or 0 if there are none. */
 uint64_t proposer_due_ns(const struct proposer *p);
 
 /* Returns true if the group has a stable slot, and a beat will probably raise it. */

@@ -126,5 +126,7 @@ uint64_t proposer_due_ns(const struct proposer *p)
     uint64_t due_ns = proposer_witness_due_ns(p);
     if (p->waiting_slot != 0)
         due_ns = min_u64(due_ns, p->waiting_ns + DEFER_NS);
+    if (p->pace.is_awaited)
+        due_ns = min_u64(due_ns, p->pace.next_write_ns);
     return due_ns != UINT64_MAX && p->state == PROPOSER_SERVING ? due_ns : 0;
 }

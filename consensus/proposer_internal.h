@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Declarations that the proposer's files share: proposer.c (events, beats, leases),
- * proposer_attach.c and proposer_choose.c (phase 1), proposer_stream.c, proposer_defer.c and
- * proposer_witness.c (phase 2), and proposer_quorum.c. In a mask of replicas, bit i stands for link
- * i. */
+ * proposer_attach.c and proposer_choose.c (phase 1), proposer_stream.c, proposer_defer.c,
+ * proposer_pace.c and proposer_witness.c (phase 2), and proposer_quorum.c. In a mask of replicas,
+ * bit i stands for link i. */
 #ifndef QBD_CONSENSUS_PROPOSER_INTERNAL_H
 #define QBD_CONSENSUS_PROPOSER_INTERNAL_H
 
@@ -155,6 +155,14 @@ void proposer_send_rest(struct step *x, uint32_t i);
 void proposer_forget_deferred(struct proposer *p);
 /* Sends all deferred entries now. */
 void proposer_send_deferred(struct step *x);
+
+/* ---- proposer_pace.c ---- */
+/* Follows the progress of the members that are behind. Call it after each step. */
+void proposer_update_pace(struct step *x);
+/* Returns true if a write must wait. proposer_due_ns() then covers the end of the wait. */
+bool proposer_pace_delays(struct proposer *p, uint64_t now_ns);
+/* Counts a write that has got a slot. */
+void proposer_pace_charge(struct proposer *p, uint64_t now_ns, uint64_t bytes);
 
 /* ---- proposer_witness.c ---- */
 

@@ -173,12 +173,25 @@ void proposer_retry_streams(struct step *x)
 /* Reopens the stream of a replica that was behind, if its progress has reached the ring. */
 void proposer_on_progress(struct step *x, uint32_t i)
 {
-    struct proposer_replica *r = &x->p->replica[i];
-    if (x->p->state >= PROPOSER_STARTING && r->stream == STREAM_BEHIND &&
-        r->commit > r->behind_commit && r->commit >= x->p->floor) {
-        MARK("proposer: replica that was behind is back in the ring");
-        proposer_open(x, i);
+    struct proposer *p = x->p;
+    struct proposer_replica *r = &p->replica[i];
+    bool has_advanced = r->stream == STREAM_BEHIND && r->commit > r->behind_commit;
+    if (p->state < PROPOSER_STARTING || !has_advanced || r->commit < p->floor)
+        return;
+
+    /* At the end of the ring, the next writes would cut it off again. It continues with its peers
+     * for as long as that brings progress. */
+    bool is_near_end =
+        p->state == PROPOSER_SERVING && r->commit < p->chosen &&
+        bytes_through(p, p->chosen) - bytes_through(p, r->commit) > p->params.retain_bytes / 2;
+    if (is_near_end) {
+        r->behind_commit = r->commit;
+        r->reopen_at_ns = x->now_ns + PROPOSER_REOPEN_NS;
+        return;
     }
+
+    MARK("proposer: replica that was behind is back in the ring");
+    proposer_open(x, i);
 }
 
 void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m)
@@ -785,6 +798,10 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
     if (e->nblocks > 0 && p->witness.paces)
         return -EAGAIN;
 
+    /* F24: writes yield to a member that is behind. */
+    if (e->kind == ENTRY_WRITE && proposer_pace_delays(p, now_ns))
+        return -EAGAIN;
+
     const char *why;
     int rc = e->kind == ENTRY_MEMBER ? proposer_may_change(p, &e->u[0].membership, &why) : 0;
     enum proposer_credit kind = e->flags & ENTRY_FROM_RESERVE ? CREDIT_RESERVE : CREDIT_ORDINARY;
@@ -814,6 +831,8 @@ int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry,
     s->e = p->ballot;
     p->next++;
     proposer_account(p, slot);
+    if (entry->kind == ENTRY_WRITE)
+        proposer_pace_charge(p, now_ns, entry_bytes(entry));
 
     if (entry->kind == ENTRY_MEMBER) {
         entry->u[0].membership.slot = slot;

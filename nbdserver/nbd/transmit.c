@@ -312,7 +312,7 @@ static bool alloc_extents(struct nbd_conn *c, struct nbd_request *r)
 static bool alloc_payload(struct nbd_conn *c, struct nbd_request *r)
 {
     struct export_request *x = &r->x;
-    uint32_t n = export_cut(x->offset, (uint32_t)x->length, x->data_off, x->data_len);
+    uint32_t n = export_cut_write(x);
     for (uint32_t i = 0; i < n; i++) {
         struct buf *b =
             buf_alloc(c->server->reactor->arena, blocks_bytes(x->data_off[i], x->data_len[i]));

@@ -390,8 +390,36 @@ static void cut_zeroes(struct volume *v, struct export_request *r)
         cut_sub_block(v, r, last * BLOCK_SIZE, end, NULL);
 }
 
-/* Cuts one piece of a WRITE, which begins at the byte `at`, into at most three ops: a partial unit,
- * whole units, and another partial unit. */
+/* F8: returns the blocks at whose multiples a range of whole units is cut into entries. */
+static uint32_t choose_entry_blocks(struct volume *v, struct block_range range)
+{
+    if (range.block % EXPORT_PIECE_BLOCKS + range.nblocks <= EXPORT_PIECE_BLOCKS)
+        return EXPORT_PIECE_BLOCKS;
+
+    uint32_t index = layout_map(&v->layout, range).index;
+    bool stays_whole = write_may_be_large(volume_session(v, index, true));
+    MARK_IF(range.nblocks > EXPORT_PIECE_BLOCKS && stays_whole,
+            "volume: a large write is one entry");
+    MARK_IF(range.nblocks > EXPORT_PIECE_BLOCKS && !stays_whole, "volume: a large write is cut");
+    return stays_whole ? ENTRY_MAX_BLOCKS : EXPORT_PIECE_BLOCKS;
+}
+
+/* Creates the ops for whole units, whose data begins at the byte `off` of the buffer. */
+static void cut_units(struct volume *v, struct export_request *r, struct block_range range,
+                      struct buf *buf, uint32_t off)
+{
+    struct block_cursor rest = {range.block, range.block + range.nblocks};
+    uint32_t entry_blocks = choose_entry_blocks(v, range);
+
+    while (rest.next < rest.end) {
+        struct block_range part = layout_cut(&rest, entry_blocks);
+        volume_write_copy(v, r, part, buf, off, false);
+        off += part.nblocks * BLOCK_SIZE;
+    }
+}
+
+/* Cuts one piece of a WRITE, which begins at the byte `at`, into a partial unit, whole units, and
+ * another partial unit. */
 static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, uint32_t piece)
 {
     uint64_t end = at + r->data_len[piece];
@@ -411,10 +439,8 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
     if (whole > 0) {
         /* See the rules for pieces in export.h. */
         assert(whole <= ENTRY_MAX_BLOCKS && (uintptr_t)data % BLOCK_SIZE == 0);
-        struct volume_op *op = op_for(v, r, ENTRY_WRITE, at / BLOCK_SIZE, whole);
-        op->write.payload = buf_ref(buf);
-        op->write.payload_off = (uint32_t)(data - buf->data);
-        op_begin(op);
+        cut_units(v, r, (struct block_range){at / BLOCK_SIZE, whole}, buf,
+                  (uint32_t)(data - buf->data));
         data += (size_t)whole * BLOCK_SIZE;
         at += (uint64_t)whole * BLOCK_SIZE;
     }

@@ -97,8 +97,12 @@ void credits_before_step(struct replica_group *g, const struct acceptor_event *e
     const struct streams *all = g->replica->streams;
     if (type == MSG_PREPARE || !all->memory_is_short)
         g->window_opens_ns = 0;
-    g->acceptor.credits.window_shift =
-        ev->now_ns < g->window_opens_ns ? WINDOW_CLOSED : all->window_shift;
+
+    /* F12: only a volume that has the shard to itself gets the full window. */
+    uint8_t shift = (uint8_t)max_u64(all->window_shift, g->acceptor.credits.window_shift);
+    if (shift == 0 && sharing_has_neighbor(g->replica, group_flow(g)))
+        shift = 1;
+    g->acceptor.credits.window_shift = ev->now_ns < g->window_opens_ns ? WINDOW_CLOSED : shift;
 }
 
 /* Returns true if the credits allow another entry of the largest size. */

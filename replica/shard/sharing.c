@@ -5,6 +5,7 @@
 #include "replica/shard/shard.h"
 
 #define ALONE_AFTER_NS NS_PER_S
+#define NEIGHBOR_GONE_NS (5 * NS_PER_S)
 #define LIMIT_MIN_BYTES (512u << 10)
 #define LIMIT_MAX_BYTES (8u << 20)
 #define LIMIT_NS_PER_BYTE 2u
@@ -25,6 +26,14 @@ void sharing_note(struct replica *r, uint64_t flow)
 bool sharing_is_shared(const struct replica *r, const struct fair_queue *q)
 {
     return io_iteration_now(r->reactor) < r->sharing.shared_until_ns || fair_count_flows(q) > 1;
+}
+
+bool sharing_has_neighbor(const struct replica *r, uint64_t flow)
+{
+    const struct sharing *s = &r->sharing;
+    uint64_t other_ns =
+        flow == s->last_flow ? minus_u64(s->shared_until_ns, ALONE_AFTER_NS) : s->last_ns;
+    return other_ns != 0 && io_iteration_now(r->reactor) < other_ns + NEIGHBOR_GONE_NS;
 }
 
 /* A disk with a long latency needs more work in flight to stay busy. The time of a flush is the

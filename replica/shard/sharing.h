@@ -19,6 +19,8 @@ struct sharing {
 void sharing_note(struct replica *r, uint64_t flow);
 /* Returns true unless one flow has had the shard to itself for a second. */
 bool sharing_is_shared(const struct replica *r, const struct fair_queue *q);
+/* Returns true if another flow than this one has made a request in the last five seconds. */
+bool sharing_has_neighbor(const struct replica *r, uint64_t flow);
 /* Returns the most bytes that the work from `q` may have in the store of a shared shard. */
 uint64_t sharing_limit_bytes(const struct replica *r, const struct fair_queue *q);
 

@@ -725,6 +725,11 @@ void store_credits(struct store *s, uint64_t group, struct credits *ret)
         return;
     budget_credits(&s->budget, g, ret);
     ret->slot_limit = g->log.base.slot + STORE_SLOTS_MAX - SLOTS_MARGIN;
+
+    /* F8: only the full window invites entries of 1 MiB. If the WAL got nothing smaller, its flush
+     * would seem as slow as their transfer, and they would be written twice for good. The load is
+     * below one batch here, so half of the window is plenty. */
+    ret->window_shift = s->large.wal_was_cheaper;
 }
 
 /* ---- values ---- */

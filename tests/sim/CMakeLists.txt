@@ -18,7 +18,8 @@ add_executable(qbd-sim main.c
   invariants/invariants.c invariants/log.c invariants/map.c invariants/service.c
   invariants/session.c invariants/store.c invariants/volume.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
-  load/chain.c load/coded.c load/local.c load/rebuild.c load/slow_link.c
+  load/chain.c load/coded.c load/entries.c load/local.c load/rebuild.c load/returning.c
+  load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/hypervisors.c managed/last_copy.c managed/locality.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
@@ -100,6 +101,10 @@ campaign(load_scrub 1..4 --load=scrub)
 campaign(load_chain 1..8 --load=chain)
 campaign(load_chain_shared 1..18 --load=chain-shared)
 campaign(load_chain_faults 1..192 --load=chain-faults)
+campaign(load_returning 1..4 --load=returning)
+campaign(load_hopeless 1..2 --load=hopeless)
+campaign(load_chain_slow 1..8 --load=chain-slow)
+campaign(load_entries 1..7 --load=entries)
 campaign(load_storm 1..3 --load=storm)
 campaign(load_peer_storm 1..2 --load=peer-storm)
 campaign(load_slow_link 1..2 --load=slow-link)

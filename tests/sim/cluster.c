@@ -450,6 +450,10 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
     struct service *s = must_calloc(1, sizeof *s);
     service_init(s, sim_reactor_io(r), &o, &cb);
     s->nbd.unsent_max_bytes = c->limits.unsent_bytes;
+
+    /* No client here is fast enough for large entries, so half of the front ends need no proof. */
+    if (sim_chance(c->world, 2))
+        s->connections->fast_bytes_per_s = 0;
     s->nbd.attach_wait_ns = c->limits.attach_wait_ns;
     s->nbd.in_flight_max = c->limits.in_flight;
     return s;

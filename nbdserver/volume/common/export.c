@@ -13,10 +13,10 @@ static_assert(EXPORT_PIECES_MAX >= (32u << 20) / PIECE_BYTES + 1,
 
 static void assert_pieces(const struct export_request *r)
 {
-    uint64_t at = r->offset;
+    uint64_t at = r->offset, unit = r->op == EXPORT_WRITE ? ENTRY_MAX_BYTES : PIECE_BYTES;
     assert(r->n_pieces <= EXPORT_PIECES_MAX);
     for (uint32_t i = 0; i < r->n_pieces; at += r->data_len[i++]) {
-        assert(r->data_len[i] > 0 && at % PIECE_BYTES + r->data_len[i] <= PIECE_BYTES);
+        assert(r->data_len[i] > 0 && at % unit + r->data_len[i] <= unit);
         assert(r->data_off[i] == at % BLOCK_SIZE);
         if (r->data[i])
             assert(r->data_off[i] + r->data_len[i] <= r->data[i]->cap);
@@ -67,13 +67,12 @@ void export_complete(struct export_request *r, int error)
 
 /* ---- bytes and blocks ---- */
 
-uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES_MAX],
-                    uint32_t len[EXPORT_PIECES_MAX])
+static uint32_t cut(uint64_t offset, uint32_t length, uint32_t unit, uint32_t *off, uint32_t *len)
 {
     uint32_t n = 0;
     while (length > 0) {
         assert(n < EXPORT_PIECES_MAX);
-        uint32_t to_boundary = PIECE_BYTES - (uint32_t)(offset % PIECE_BYTES);
+        uint32_t to_boundary = unit - (uint32_t)(offset % unit);
         /*
          * Buffers are 4 KiB-aligned, so the offset within the first block is the offset within the
          * buffer. Every piece except the first begins on a boundary.
@@ -87,6 +86,17 @@ uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES
     }
 
     return n;
+}
+
+uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES_MAX],
+                    uint32_t len[EXPORT_PIECES_MAX])
+{
+    return cut(offset, length, PIECE_BYTES, off, len);
+}
+
+uint32_t export_cut_write(struct export_request *r)
+{
+    return cut(r->offset, (uint32_t)r->length, ENTRY_MAX_BYTES, r->data_off, r->data_len);
 }
 
 void export_drop_read_data(struct export_request *r)

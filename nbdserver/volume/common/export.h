@@ -43,7 +43,8 @@ static inline bool export_op_writes(enum export_op op)
 /* Caching more than this would evict the start of the range from a replica's memory. */
 #define EXPORT_CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
 
-/* Reads and writes are cut at multiples of 256 KiB, because no request can overtake a frame. */
+/* Reads and writes are cut at multiples of 256 KiB, because no request can overtake a frame. A
+ * write arrives in larger pieces, because the volume may leave those whole (F8). */
 #define EXPORT_PIECE_BLOCKS 64u
 
 /* A write of at most this length may use emergency space (docs/internals/full-volume.md). */
@@ -112,12 +113,12 @@ struct export_request {
      * WRITE: the pieces are cut so that log entries can share them.
      * - The byte for a 4 KiB-aligned volume offset lies at a 4 KiB-aligned buffer address, so
      *   data_off is the offset within the first block.
-     * - No piece crosses a multiple of EXPORT_PIECE_BLOCKS in the volume.
+     * - No piece crosses a multiple of ENTRY_MAX_BLOCKS in the volume.
      * - Each buffer has room for all whole blocks that its piece touches, so that a partial block
      *   can be completed in place.
      *
      * READ: n_pieces is 0 on submission. The volume fills data[] with its own buffers, by the same
-     * rules. For a piece that is all zero, data[i] is NULL.
+     * rules, but cut at EXPORT_PIECE_BLOCKS. For a piece that is all zero, data[i] is NULL.
      * After an error, the owner drops the references in data[0..n_pieces) without reading the data.
      */
 #define EXPORT_PIECES_MAX 130 /* Enough for 32 MiB at any offset. */
@@ -213,6 +214,8 @@ void export_complete(struct export_request *r, int error);
  */
 uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES_MAX],
                     uint32_t len[EXPORT_PIECES_MAX]);
+/* The same for a WRITE: sets r->data_off[] and r->data_len[] from the request's range. */
+uint32_t export_cut_write(struct export_request *r);
 
 /* Releases the data that an unfinished READ has collected, so that it can be submitted again. */
 void export_drop_read_data(struct export_request *r);

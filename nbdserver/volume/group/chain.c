@@ -7,7 +7,9 @@
 
 #define LARGE_BYTES (64u << 10) /* A smaller entry always goes directly. */
 #define LARGEST_KIB (EXPORT_PIECE_BLOCKS * BLOCK_SIZE / 1024)
-/* The last voter may be this far behind the passing voter before it gets help (K8). */
+/* The last voter may be this far behind the passing voter before it gets help (K8). The time is
+ * that of the direct way. */
+#define LAG_MAX_NS (200 * NS_PER_MS)
 #define LAG_MAX_BYTES (UINT64_C(4) << 20)
 /* A voter that is further behind stops the chains of the other groups for some time (K9). */
 #define STARVED_BYTES (UINT64_C(8) << 20)
@@ -199,6 +201,13 @@ void chain_on_open(struct group_session *g, uint32_t link)
     c->newest_slot = 0;
 }
 
+/* If the passing voter fails, the writes pause until the holder has repeated the last voter's lag.
+ */
+static uint64_t lag_max_bytes(const struct session_chain *c)
+{
+    return min_u64(LAG_MAX_BYTES, LAG_MAX_NS / max_u64(c->direct_ns_per_kib, 1) << 10);
+}
+
 /* K8: returns true if the last voter should rather get this entry directly. */
 static bool goes_directly(const struct group_session *g, uint64_t slot)
 {
@@ -211,7 +220,7 @@ static bool goes_directly(const struct group_session *g, uint64_t slot)
         return true;
 
     /* A voter that is behind gets every second entry directly. With both ways, it catches up. */
-    bool lags = bytes_between(p, last->received, passing->received) > LAG_MAX_BYTES;
+    bool lags = bytes_between(p, last->received, passing->received) > lag_max_bytes(c);
     MARK_IF(lags, "chain: the last voter lags");
     return lags && c->newest_slot == slot - 1;
 }
@@ -225,12 +234,39 @@ static uint64_t transfer_ns(const struct group_session *g, uint64_t slot)
     return min_u64(kib * c->direct_ns_per_kib, CHAIN_TRANSFER_MAX_NS);
 }
 
-bool chain_carries(const struct group_session *g, uint32_t link, const struct entry *e)
+static bool is_eligible(const struct group_session *g, uint32_t link, const struct entry *e)
 {
     const struct session_chain *c = &g->chain;
-    bool is_eligible =
-        c->state == CHAIN_ON && link == c->last && entry_payload_bytes(e) >= LARGE_BYTES;
-    return is_eligible && still_applies(g) && !goes_directly(g, e->slot);
+    return c->state == CHAIN_ON && link == c->last && entry_payload_bytes(e) >= LARGE_BYTES &&
+           still_applies(g);
+}
+
+/* K8: on a slow link, the entries in flight are the work of seconds. If all were chained at once,
+ * the last voter's lag could grow for that long without help. A pull is always outstanding while an
+ * entry waits here, so the last voter still notices a fault (K5). */
+bool chain_delays(struct group_session *g, uint32_t link, const struct entry *e)
+{
+    struct session_chain *c = &g->chain;
+    if (!is_eligible(g, link, e))
+        return false;
+
+    uint64_t sent = g->proposer->replica[c->passing].next - 1;
+    c->has_delayed_entry = bytes_between(g->proposer, sent, c->newest_slot) > lag_max_bytes(c);
+    return c->has_delayed_entry;
+}
+
+void chain_pump(struct group_session *g)
+{
+    if (!g->chain.has_delayed_entry)
+        return;
+
+    g->chain.has_delayed_entry = false;
+    proposer_resume(g->proposer, g->chain.last, &g->sink);
+}
+
+bool chain_carries(const struct group_session *g, uint32_t link, const struct entry *e)
+{
+    return is_eligible(g, link, e) && !goes_directly(g, e->slot);
 }
 
 bool chain_send(struct group_session *g, uint32_t link, const struct msg *accept)

@@ -32,6 +32,7 @@ struct session_chain {
     uint64_t direct_ns_per_kib; /* The speed of the direct way to the last voter. */
     uint64_t bytes;             /* Chained since the trial. */
     uint64_t newest_slot;       /* The newest chained slot of the last voter's stream, or 0. */
+    bool has_delayed_entry;     /* chain_pump() must continue the last voter's stream. */
     uint64_t pause_ns, paused_until_ns;
 };
 
@@ -40,6 +41,10 @@ void chain_on_proposed(struct group_session *g, const struct entry *e);
 void chain_on_accepted(struct group_session *g, uint32_t link);
 /* Call it for each OPEN. The chain ends if the link leads to a voter. */
 void chain_on_open(struct group_session *g, uint32_t link);
+/* Returns true if the link must not get this entry before the passing voter was sent more. */
+bool chain_delays(struct group_session *g, uint32_t link, const struct entry *e);
+/* Sends the delayed entries that may go now. Call it after each event. */
+void chain_pump(struct group_session *g);
 /* Returns true if the link would get this entry as a CHAINED now. */
 bool chain_carries(const struct group_session *g, uint32_t link, const struct entry *e);
 /* Sends a CHAINED in place of this ACCEPT and returns true, or does nothing and returns false. */

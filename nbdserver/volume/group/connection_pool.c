@@ -23,6 +23,11 @@
 #define LIMIT_ENDS_PERCENT 5u
 /* The kernel may overstate a connection's rate by this factor, because of bursts. */
 #define RATE_ERROR_MAX 4u
+/* This is more than 1 Gbit/s can carry. The next faster Ethernet needs about 3 ms for 1 MiB. */
+#define FAST_BYTES_PER_S UINT64_C(150000000)
+#define FAST_FOR_NS (10 * NS_PER_S)
+/* A wide volume divides its stream among at most this many connections to one host. */
+#define FAST_CONNECTIONS_MAX 16u
 
 static struct shard_connection *shard_connection_of(struct dialer *d)
 {
@@ -182,6 +187,35 @@ static void judge_network(struct connection_pool *pool, uint64_t elapsed_ns)
 
     uint64_t least = pool->network_is_limit ? LIMIT_ENDS_PERCENT : LIMIT_BEGINS_PERCENT;
     pool->network_is_limit = pool->network_wait_percent >= least;
+}
+
+static uint64_t rate_to_host(const struct connection_pool *pool, const char *host)
+{
+    uint64_t bytes_per_s = 0;
+    list_for_each(l, &pool->connections)
+        if (strcmp(connection_at(l)->disk.host, host) == 0)
+            bytes_per_s += connection_at(l)->bytes_per_s;
+    return bytes_per_s;
+}
+
+/* F8: a path counts as fast only after it has proven that. Little data waits in a socket (F7), so
+ * the bytes that it has taken are also those that it has carried. */
+static void judge_speeds(struct connection_pool *pool, uint64_t now)
+{
+    uint64_t elapsed_ms = max_u64(now - pool->ticked_ns, TICK_NS) / NS_PER_MS;
+    list_for_each(l, &pool->connections) {
+        struct shard_connection *c = connection_at(l);
+        uint64_t bytes = dialer_is_up(&c->dialer) ? c->dialer.wire.conn->queued_bytes : 0;
+        c->bytes_per_s = minus_u64(bytes, c->ticked_bytes) * 1000 / elapsed_ms;
+        c->ticked_bytes = bytes;
+    }
+
+    list_for_each(l, &pool->connections) {
+        struct shard_connection *c = connection_at(l);
+        bool is_busy = c->bytes_per_s > pool->fast_bytes_per_s / FAST_CONNECTIONS_MAX;
+        if (is_busy && rate_to_host(pool, c->disk.host) >= pool->fast_bytes_per_s)
+            c->fast_until_ns = now + FAST_FOR_NS;
+    }
 }
 
 /* ---- the dialer's events ---- */
@@ -413,6 +447,7 @@ static void on_tick(struct timer *t)
     uint64_t lease_ns = book_settings(pool->self.book).lease_ms * NS_PER_MS;
     bool has_slept = now - pool->ticked_ns > TICK_NS + lease_ns;
     judge_network(pool, now - pool->ticked_ns);
+    judge_speeds(pool, now);
     pool->ticked_ns = now;
 
     if (book_digest(pool->self.book) != pool->book_digest)
@@ -481,6 +516,7 @@ struct connection_pool *connection_pool_new(struct reactor *r, const struct book
     pool->self = (struct endpoint){.reactor = r, .book = book, .tls = tls, .role = ROLE_FRONTEND};
     TEXT_SET(pool->self.name, name);
     pool->use = DIALER_DATA;
+    pool->fast_bytes_per_s = FAST_BYTES_PER_S;
     pool->tick.fn = on_tick;
     list_init(&pool->connections);
     return pool;

@@ -43,6 +43,7 @@ struct connection_pool {
     uint64_t network_wait_percent; /* The moving average of its share, as of the last tick. */
     bool network_is_limit;         /* That share is large. */
     struct starved_groups starved;
+    uint64_t fast_bytes_per_s; /* The path to a host is fast if it has carried this rate (F8). */
 };
 
 /* Probes are large messages. They find a broken path before a write depends on it. */
@@ -75,6 +76,9 @@ struct shard_connection {
     struct probes probes;
     uint64_t full_since_ns;      /* Since when the first link in `queue` waits for room. */
     uint64_t acknowledged_bytes; /* By the peer's host, when the last such wait ended. */
+    uint64_t ticked_bytes;       /* The bytes that were queued until the last tick. */
+    uint64_t bytes_per_s;        /* The rate between the last two ticks. */
+    uint64_t fast_until_ns;
     /* The remaining fields belong to replica_link.c. */
     struct list links;
     struct hash links_by_number;

@@ -69,6 +69,9 @@ static bool may_send(struct proposer_sink *sink, uint32_t link, const struct ent
 {
     struct group_session *g = container_of(sink, struct group_session, sink);
 
+    if (chain_delays(g, link, e))
+        return false;
+
     /* A CHAINED has no blocks. Behind those of other volumes, the last voter would fall behind. */
     if (chain_carries(g, link, e))
         return true;
@@ -234,6 +237,7 @@ bool session_pump(struct group_session *g)
         return false;
 
     members_follow_log(g);
+    chain_pump(g);
     return true;
 }
 
@@ -466,6 +470,7 @@ static void link_turn(struct replica_link *l)
 {
     struct group_session *g = l->user;
     proposer_resume(g->proposer, l->index, &g->sink);
+    chain_pump(g);
 }
 
 static void link_stopped(struct replica_link *l)

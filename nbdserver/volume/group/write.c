@@ -4,9 +4,36 @@
 #include "base/util/mark.h"
 #include "nbdserver/volume/group/session.h"
 
+/* With less credit, a large write that only partly needs new space could fail although it fits. */
+#define AMPLE_CREDIT_BLOCKS (4 * CHARGE_MAX_BLOCKS)
+
 static uint64_t payload_bytes(const struct session_write *w)
 {
     return w->kind == ENTRY_WRITE ? (uint64_t)w->nblocks * BLOCK_SIZE : 0;
+}
+
+bool write_may_be_large(const struct group_session *g)
+{
+    const struct proposer *p = g->proposer;
+
+    /* Where the network is the limit, chained writes need small entries to pass them on early. */
+    if (p->state != PROPOSER_SERVING || g->env->pool->network_is_limit)
+        return false;
+
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        const struct proposer_replica *r = &p->replica[i];
+        const struct replica_link *l = &g->link[i];
+        bool gets_no_blocks = member_is_witness(&l->member) && proposer_witness_is_idle(p);
+        if (r->stream != STREAM_OPEN || gets_no_blocks)
+            continue;
+
+        /* F12: a shard that other volumes use never states the full window. */
+        bool is_shared = credits_window_bytes(&r->credits) < WINDOW_MAX_BYTES;
+        bool is_fast = io_iteration_now(g->reactor) < l->connection->fast_until_ns;
+        if (is_shared || !is_fast || r->credits.blocks < AMPLE_CREDIT_BLOCKS)
+            return false;
+    }
+    return true;
 }
 
 /* W21: the groups of a volume share the bound on the bytes in flight. Each may always have a

@@ -106,6 +106,9 @@ static inline struct session_write *write_of(struct list *link)
 }
 
 /* ---- write.c ---- */
+/* F8: returns true if the group has fast connections and its shards to itself, and enough space. An
+ * entry of the largest size then delays no other volume. */
+bool write_may_be_large(const struct group_session *g);
 /* Assigns slots to the queued writes. */
 void write_pump(struct group_session *g);
 /* Finishes the writes whose slots are at most g->chosen. */

@@ -462,6 +462,7 @@ bool large_is_cheaper(struct large *l, uint64_t waiting_bytes)
     l->load_bytes = max_u64(l->load_bytes, waiting_bytes);
     bool is_cheaper = l->load_bytes > min_u64(wal_flush_bytes(l->wal), WAL_BATCH_MAX_BYTES);
     MARK_IF(!is_cheaper, "large: the WAL is cheaper");
+    l->wal_was_cheaper = !is_cheaper;
     return is_cheaper;
 }
 

@@ -53,6 +53,7 @@ struct large {
     unsigned n_flushing;      /* The flushes of extents in flight. */
     uint64_t load_bytes;      /* The recent peak of large_is_cheaper()'s argument. */
     uint64_t load_lsn;        /* The batch of its last call. */
+    bool wal_was_cheaper;     /* The result of that call. */
     /* The slabs that the overlay's generations release when they have been written back. */
     struct loose_list active, frozen;
     uint64_t taken_blocks, written_bytes; /* Totals since the start. */

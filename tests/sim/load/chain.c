@@ -265,8 +265,7 @@ static void apply_fault(void *user)
     const char *holder = l->frontend[0].node.host, *passing = d->node.host,
                *last = scene.last->node.host;
     uint32_t direct_ns_per_kib = (uint32_t)(scene.direct_entry_ns * KIB / ENTRY_BYTES);
-    load_print(l, "%s %s at %s number %u", passing, fault_names[scene.fault],
-               wire_type_name(scene.step.type), scene.step.nth);
+    load_print(l, "%s %s", passing, fault_names[scene.fault]);
 
     switch (scene.fault) {
     case STOPPED:
@@ -315,6 +314,8 @@ static void await_step(const struct wire_header *h)
         return;
     scene.passing = disk_of_link(chain->passing);
     scene.last = disk_of_link(chain->last);
+    load_print(scene.load, "the fault follows %s number %u", wire_type_name(h->type), scene.n_seen);
+
     /* The fault hits before the message leaves, or while it is on its way. */
     struct sim_world *w = scene.load->world;
     uint64_t delay_ns =
@@ -458,4 +459,35 @@ void load_play_chain_faults(struct load *l)
     /* The final reads must find all writes without the passing voter. */
     if (scene.passing->process)
         load_kill_disk(scene.passing);
+}
+
+/* ---- the scene `chain-slow` ---- */
+
+/* The voters' links are a little slower than the holder's, so the last voter falls behind. The
+ * holder must repeat that lag when the passing voter fails. */
+void load_play_chain_slow(struct load *l)
+{
+    unsigned mbit = load_draw(l, 28, 60);
+    sim_config(l->world)->drive = sim_drive_draw(l->world, SIM_NVME);
+    sim_config(l->world)->chunk_max = 16 * KIB;
+    struct load_volume *v = start(l, 3, true, mbit);
+    for (unsigned i = 1; i < 3; i++)
+        sim_port(l->world, l->disk[i].node.host, SIM_OUT)->bytes_per_s = mbit * MBIT_PER_S * 3 / 4;
+
+    const struct session_chain *chain = &open_volume()->lead->chain;
+    uint32_t depth = l->variant / 2 % 2 ? 64 : 8;
+    load_run_pattern(v, (struct load_pattern){.bytes = ENTRY_BYTES, .depth = depth});
+    if (!LOAD_AWAIT(l, chain->state == CHAIN_ON && chain->bytes >= 24 * MIB, WAIT_MAX_NS)) {
+        load_fail(l, "no chain lasts");
+        return;
+    }
+
+    scene.passing = disk_of_link(chain->passing);
+    scene.last = disk_of_link(chain->last);
+    scene.fault = l->variant % 2 ? KILLED : POWERLESS;
+    apply_fault(NULL);
+
+    uint64_t gap_ns = observe(v, 4 * NS_PER_S, 0).longest_gap_ns;
+    (gap_ns <= 650 * NS_PER_MS ? load_print : load_fail)(l, "writes pause for %.0f ms",
+                                                         (double)gap_ns / 1e6);
 }

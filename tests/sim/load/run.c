@@ -9,7 +9,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define NAMED_SCENES 14u /* The last scenes run only on request. */
+#define NAMED_SCENES 18u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -41,6 +41,10 @@ static const struct scene_entry {
     {"chain", load_play_chain},
     {"chain-shared", load_play_chain_shared},
     {"chain-faults", load_play_chain_faults},
+    {"chain-slow", load_play_chain_slow},
+    {"returning", load_play_returning},
+    {"hopeless", load_play_hopeless},
+    {"entries", load_play_entries},
 };
 
 static const struct scene_entry *find_scene(const char *name)
