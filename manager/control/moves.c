@@ -41,6 +41,17 @@ struct plan_shard moves_shard_space(const struct manager *m, const struct invent
     return space;
 }
 
+/* The catalog is always open, but spends no credits. */
+static uint32_t count_open_groups(const struct inventory_shard *shard)
+{
+    uint32_t n = 0;
+    list_for_each(l, &shard->members) {
+        const struct member_row *row = &container_of(l, struct inventory_member, shard_link)->row;
+        n += row->leased && !(row->membership.label.flags & LABEL_CATALOG);
+    }
+    return n;
+}
+
 static void describe_disks(struct manager *m, struct moves_state *s)
 {
     json_t *racks = json_object();
@@ -65,8 +76,10 @@ static void describe_disks(struct manager *m, struct moves_state *s)
         d->maintenance = facts.maintenance;
 
         d->n_shards = disk->n_shards;
-        for (uint32_t k = 0; k < disk->n_shards; k++)
+        for (uint32_t k = 0; k < disk->n_shards; k++) {
             d->shard[k] = moves_shard_space(m, disk, k);
+            d->shard[k].open_groups = count_open_groups(&disk->shard[k]);
+        }
     }
 
     json_decref(racks);

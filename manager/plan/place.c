@@ -283,6 +283,7 @@ static enum fit fit_of_space(const struct planner *p, const struct search *s, ui
     for (const struct shard_load *l = all; l < all + p->in->disks[disk].n_shards; l++)
         *(l == own ? &shard.used_bytes : &shard.others_used_bytes) += l->arriving_bytes;
     shard.groups += own->arriving_groups;
+    shard.open_groups += shard.open_groups > 0 ? own->arriving_groups : 0;
     bool at_limit = s->resyncs && p->load[disk].moves_into >= PLAN_MOVES_INTO_DISK;
     return at_limit || !place_has_room(p, s, shard) ? FIT_BUSY : FIT_OK;
 }

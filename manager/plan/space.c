@@ -2,6 +2,7 @@
 /* See space.h. */
 #include "manager/plan/space.h"
 
+#include "base/proto/entry.h"
 #include "base/proto/layout.h"
 
 #define EMPTY_MEMBER_BYTES (64u << 10) /* Even a member without data needs some pages. */
@@ -88,6 +89,16 @@ uint64_t space_map_bytes(uint64_t bytes, uint64_t size_bytes, uint64_t all_maps_
     return min_u64(most, max_u64(all_maps_bytes, bytes / CHUNK_BLOCKS));
 }
 
+/* A shard refuses writes unless it has room for two of the largest ones of each open group. A
+ * member that is not urgent must leave that room, also for itself. */
+static uint64_t room_for_writes(const struct plan_shard *s, struct space_demand d)
+{
+    bool may_wait = d.purpose == SPACE_FOR_HEALING || d.purpose == SPACE_FOR_BALANCE;
+    if (!may_wait || !d.adds_member || d.bytes == 0 || s->open_groups == 0)
+        return 0;
+    return UINT64_C(2) * (s->open_groups + 1) * CHARGE_MAX_BLOCKS * BLOCK_SIZE;
+}
+
 enum space_answer space_ask(const struct plan_shard *s, struct space_demand d)
 {
     struct plan_shard peak = *s;
@@ -102,7 +113,7 @@ enum space_answer space_ask(const struct plan_shard *s, struct space_demand d)
         return SPACE_REFUSED;
 
     /* Transient bytes become free only after healing has finished, so healing cannot use them. */
-    peak.used_bytes += d.map_bytes;
+    peak.used_bytes += d.map_bytes + room_for_writes(s, d);
     if (space_admits(&peak, SPACE_FOR_WRITES))
         return SPACE_GRANTED;
 

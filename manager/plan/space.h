@@ -18,6 +18,7 @@ struct plan_shard {
     uint64_t others_capacity_bytes, others_used_bytes;
     uint32_t regions, regions_max;
     uint32_t groups, groups_max;
+    uint32_t open_groups; /* Those with a holder. Only the input of the planner has this number. */
     /* The parts of the used space that deleted volumes can give up. */
     uint64_t trash_bytes, others_trash_bytes;
     uint32_t trash_regions;

@@ -373,14 +373,8 @@ TEST(further_replicas_wait_below_the_limit_for_healing)
     ask("PATCH " VOLUME " {'replicas':3}", b);
     pass_s(240);
     expect_problem("too_few_replicas", "", "a disk with room");
-
-    /* fill_percent would be 100 while the credits of the open groups take the rest of so small a
-     * disk. */
-    for (unsigned i = 1; i <= 3; i++) {
-        json_t *disk = ask("GET /v1/disks/d%u", i);
-        assert_in_range(100 * json_count(disk, "used_bytes") / json_count(disk, "capacity_bytes"),
-                        50, 90);
-    }
+    for (unsigned i = 1; i <= 3; i++)
+        assert_in_range(json_count(ask("GET /v1/disks/d%u", i), "fill_percent"), 50, 90);
 }
 
 /* ---- renamed classes ---- */
