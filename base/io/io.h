@@ -93,6 +93,22 @@ struct conn_handler {
 
 #define CONN_WINDOW (256u << 10)
 
+/* One process's view of memory that it shares with another. It is zero at first, and aligned to
+ * 4 KiB. Only its first 4 KiB may be written before they are allocated. */
+struct shared_memory {
+    const struct shared_memory_ops *ops;
+    uint8_t *data;
+    size_t size_bytes;
+};
+
+/* Only the end that has accepted the connection may allocate and discard. */
+struct shared_memory_ops {
+    int (*allocate)(struct shared_memory *m, size_t off, size_t len); /* Returns 0 or -errno. */
+    void (*discard)(struct shared_memory *m, size_t off,
+                    size_t len);            /* Both ends lose the bytes. */
+    void (*close)(struct shared_memory *m); /* Frees m. The other process keeps its view. */
+};
+
 struct conn {
     struct reactor *reactor;
     const struct conn_handler *handler;
@@ -110,6 +126,10 @@ struct conn {
     /* If is_local: a number above 1 that both ends know, and that no other open connection of this
      * host has. Two ends with different numbers have a relay between them. */
     uint64_t local_id;
+    /* If is_local: memory that both ends may have, or NULL. The connecting end gets it with its
+     * first bytes. It is closed with the connection, unless the owner takes it and sets this to
+     * NULL (base/io/shared_pool.h). */
+    struct shared_memory *shared;
     char peer[112]; /* the peer's address, for messages */
     /* The peer's identity as authenticated by TLS. NULL without TLS and until the handshake
      * ends. */
@@ -199,6 +219,8 @@ struct io_vtable {
     void (*timer_cancel)(struct reactor *, struct timer *);
     void (*dev_read)(struct dev *, const struct iovec *, unsigned, uint64_t, struct io_op *);
     void (*dev_read_cached)(struct dev *, const struct iovec *, unsigned, uint64_t, struct io_op *);
+    void (*dev_read_if_cached)(struct dev *, const struct iovec *, unsigned, uint64_t,
+                               struct io_op *);
     void (*dev_read_across)(struct dev *, const struct iovec *, unsigned, uint64_t,
                             const struct buf *, struct io_op *);
     void (*dev_write)(struct dev *, const struct iovec *, unsigned, uint64_t, unsigned,
@@ -241,6 +263,7 @@ struct reactor {
      * requests, and the io_uring implementation counts the disk operations. This number affects
      * only whether the reactor polls (base/io/spin.h). */
     unsigned queue_depth;
+    uint64_t shared_bytes; /* The shared memory that it has allocated (base/io/shared_pool.c). */
     struct drive_errors drive_errors;
 };
 
@@ -304,6 +327,15 @@ static inline void dev_read_cached(struct dev *d, const struct iovec *iov, unsig
                                    struct io_op *op)
 {
     d->reactor->io->dev_read_cached(d, iov, n, off, op);
+}
+
+/* Like dev_read_cached(), but it does not wait for the drive. The result is -EAGAIN if the cache
+ * lacks some of the data, and -EOPNOTSUPP if the file system cannot tell. No error is the drive's.
+ */
+static inline void dev_read_if_cached(struct dev *d, const struct iovec *iov, unsigned n,
+                                      uint64_t off, struct io_op *op)
+{
+    d->reactor->io->dev_read_if_cached(d, iov, n, off, op);
 }
 
 /* Like dev_read(), but the vectors that point into `gaps` receive bytes that the caller does not

@@ -225,6 +225,9 @@ struct msg {
             uint32_t payload_len; /* in bytes; the payload has the other blocks, in order */
             /* Only in a coded group: the highest birth of the blocks in the payload. */
             uint64_t newest_birth;
+            /* Unless it is 0, the payload is in this slot of the connection's shared memory, and
+             * not in the frame (base/io/shared_pool.h). */
+            uint16_t shared_slot;
         } data;
         /* The extents start at the first requested block and have no gaps. They may end before the
          * end of the requested range, but never after it. */

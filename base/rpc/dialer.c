@@ -94,8 +94,10 @@ static void on_hello(struct dialer *d, const struct msg *m)
         d->level_max = m->u.hello.level_max;
 
         /* The peer agrees to leave TLS by repeating the offer (plain.h). */
-        if (d->offer != PLAIN_OFFER_NONE && m->group == d->offer)
+        if (d->offer != PLAIN_OFFER_NONE && m->group == d->offer) {
             conn_end_tls(d->wire.conn);
+            wire_peer_receive_shared(&d->wire);
+        }
         pass_gate(&d->timer);
     }
 }

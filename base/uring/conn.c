@@ -82,8 +82,11 @@ void uconn_free(struct uconn *c)
     list_remove(&c->ready);
     list_remove(&c->dirty);
 
+    if (c->conn.shared)
+        c->conn.shared->ops->close(c->conn.shared);
     tls_stream_free(c->tls);
     free(c->identity);
+    free(c->in.first);
     free(c->addresses);
     lookup_unref(c->lookup);
     free(c->carried);
@@ -267,6 +270,7 @@ static int connect_local(struct uconn *c)
     c->conn.is_local = true;
     strcpy(c->conn.peer, LOCAL_SOCKET_TEXT);
     set_socket_options(c, AF_UNIX);
+    uconn_expect_memory(c);
 
     /* on_open must come from the loop. */
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);

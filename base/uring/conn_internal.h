@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The state of a connection. Only conn.c (opening, closing, events), recv.c, send.c,
- * transfer.c and migrate.c in base/uring/ include this file.
+ * transfer.c, shared_memory.c and migrate.c in base/uring/ include this file.
  *
  * Invariants:
  * - A connection dies once (uconn_die()). After that, on_closed is the only handler that is
@@ -58,7 +58,8 @@ struct conn_input {
     uint64_t window_busy_ns; /* when a large part of the window was last used, or 0 */
     uint8_t *into;           /* The next byte of the fill, or NULL. */
     size_t into_left, into_len;
-    size_t asked; /* The length of the last receive that the ring was given. */
+    size_t asked;                     /* The length of the last receive that the ring was given. */
+    struct descriptor_message *first; /* Until the first bytes of a local connection, or NULL. */
 };
 
 struct conn_output {
@@ -117,10 +118,11 @@ struct uconn {
     int connect_err; /* the most informative failure among the addresses tried so far */
     unsigned ops;    /* the number of operations in flight */
     bool is_unix;
-    bool finishing;  /* The queued bytes are sent, and then the connection closes. */
-    bool lingering;  /* All bytes are sent, and input is discarded until the peer closes. */
-    bool presenting; /* uconn_present() is running. */
-    bool is_shared;  /* See uring_conn_share(). */
+    bool finishing;     /* The queued bytes are sent, and then the connection closes. */
+    bool lingering;     /* All bytes are sent, and input is discarded until the peer closes. */
+    bool presenting;    /* uconn_present() is running. */
+    bool is_shared;     /* See uring_conn_share(). */
+    bool offers_memory; /* The next send carries the descriptor of conn.shared. */
 
     struct conn_input in;
     struct conn_output out;
@@ -229,6 +231,14 @@ void uconn_say_end(struct uconn *c);
 /* base/uring/transfer.c: these return true if an I/O thread has taken the work. */
 bool uconn_offload_send(struct uconn *c);
 bool uconn_offload_fill(struct uconn *c);
+
+/* base/uring/shared_memory.c */
+/* Like sendmsg(), but it adds the descriptor of conn.shared. */
+ssize_t uconn_send_with_memory(struct uconn *c, const struct msghdr *bytes, int flags);
+/* Sets in.first. While that is set, a receive needs the next two functions. */
+void uconn_expect_memory(struct uconn *c);
+void uconn_prep_first_recv(struct uconn *c, struct io_uring_sqe *sqe, void *to, size_t len);
+void uconn_end_first_recv(struct uconn *c); /* Call it when that receive has got bytes. */
 
 /* base/uring/migrate.c */
 void uconn_leave(struct uconn *c); /* Call this when no operation is in flight. */

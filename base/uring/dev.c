@@ -39,6 +39,7 @@
 enum op_kind {
     OP_READ,
     OP_READ_CACHED,
+    OP_READ_IF_CACHED,
     OP_WRITE,
     OP_WRITE_DURABLE,
     OP_FLUSH,
@@ -105,8 +106,9 @@ static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_kind 
                     const struct iovec *iov, unsigned n, uint64_t off)
 {
     uint64_t user_data = sqe->user_data;
-    bool read = kind == OP_READ || kind == OP_READ_CACHED;
-    int fd = kind == OP_READ_CACHED && d->cached_fd >= 0 ? d->cached_fd : d->fd;
+    bool is_cached = kind == OP_READ_CACHED || kind == OP_READ_IF_CACHED;
+    bool read = kind == OP_READ || is_cached;
+    int fd = is_cached && d->cached_fd >= 0 ? d->cached_fd : d->fd;
 
     if (n == 1 && read)
         io_uring_prep_read(sqe, fd, iov->iov_base, (unsigned)iov->iov_len, off);
@@ -119,6 +121,8 @@ static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_kind 
 
     if (kind == OP_WRITE_DURABLE)
         sqe->rw_flags = RWF_DSYNC;
+    if (kind == OP_READ_IF_CACHED)
+        sqe->rw_flags = RWF_NOWAIT;
     sqe->user_data = user_data;
 }
 
@@ -147,6 +151,12 @@ void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, u
                            struct io_op *op)
 {
     begin_rw(d, OP_READ_CACHED, iov, n, off, op);
+}
+
+void uring_dev_read_if_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                              struct io_op *op)
+{
+    begin_rw(d, OP_READ_IF_CACHED, iov, n, off, op);
 }
 
 void uring_dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
@@ -332,6 +342,13 @@ void uring_dev_done(struct io_op *op, int res)
     const struct iovec *iov = (const void *)op->link;
     unsigned n = op->scratch[1] & 0xffff;
     int64_t total = total_bytes(iov, n);
+
+    if (kind == OP_READ_IF_CACHED) {
+        op->result = res == total || res == -EOPNOTSUPP ? res : -EAGAIN;
+        op->link = NULL;
+        op->fn(op);
+        return;
+    }
 
     bool has_failed = res < 0 && res != -EINTR && res != -EAGAIN;
     if (res == total || has_failed) {

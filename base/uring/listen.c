@@ -160,6 +160,8 @@ static void on_accepted(struct ureq *q, int res, unsigned flags)
 
     c->is_local = ul->is_local;
     c->local_id = local_id;
+    if (c->is_local)
+        uring_conn_offer_memory(c);
     ul->l.on_accept(&ul->l, c);
     assert(c->handler); /* io.h: on_accept sets it, even to close at once */
     uring_conn_start(c);

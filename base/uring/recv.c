@@ -90,7 +90,10 @@ void uconn_arm_recv(struct uconn *c)
     c->ops++;
 
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->in.recv);
-    io_uring_prep_recv(sqe, c->fd, to, len, c->in.recv_is_fill ? MSG_WAITALL : 0);
+    if (c->in.first)
+        uconn_prep_first_recv(c, sqe, to, len);
+    else
+        io_uring_prep_recv(sqe, c->fd, to, len, c->in.recv_is_fill ? MSG_WAITALL : 0);
     uring_sqe_set(sqe, &c->in.recv);
     if (c->in.socket_empty)
         sqe->ioprio |= IORING_RECVSEND_POLL_FIRST;
@@ -362,6 +365,8 @@ void uconn_on_recv(struct ureq *q, int res, unsigned flags)
 
     c->in.recv_armed = c->in.awaits_socket = false;
     c->ops--;
+    if (c->in.first && res > 0)
+        uconn_end_first_recv(c);
 
     if (c->state != CONN_OPEN) {
         if (c->state == CONN_MOVING)

@@ -345,10 +345,14 @@ static void await_window(struct uconn *c)
 /* Sends without blocking. Returns the number of bytes taken, or -errno. */
 static ssize_t send_now(struct uconn *c, const struct msghdr *m)
 {
+    const int flags = MSG_DONTWAIT | MSG_NOSIGNAL;
     ssize_t n;
     do
-        n = sendmsg(c->fd, m, MSG_DONTWAIT | MSG_NOSIGNAL);
+        n = c->offers_memory && c->conn.shared ? uconn_send_with_memory(c, m, flags)
+                                               : sendmsg(c->fd, m, flags);
     while (n < 0 && errno == EINTR);
+
+    c->offers_memory = false;
     return n < 0 ? -errno : n;
 }
 

@@ -400,6 +400,7 @@ static const struct io_vtable uring_io = {
     .timer_cancel = uring_timer_cancel,
     .dev_read = uring_dev_read,
     .dev_read_cached = uring_dev_read_cached,
+    .dev_read_if_cached = uring_dev_read_if_cached,
     .dev_read_across = uring_dev_read_across,
     .dev_write = uring_dev_write,
     .dev_flush = uring_dev_flush,

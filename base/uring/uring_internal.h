@@ -118,6 +118,8 @@ void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t
                     struct io_op *op);
 void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                            struct io_op *op);
+void uring_dev_read_if_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                              struct io_op *op);
 void uring_dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                            const struct buf *gaps, struct io_op *op);
 void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
@@ -200,6 +202,9 @@ bool address_is_unusable(int err);
 int local_socket_connect(struct reactor *r, const struct addresses *to, uint64_t *ret_id);
 /* Returns false unless the accepted socket comes from local_socket_connect() of the same user. */
 MUST_USE bool local_socket_admits(int fd, uint64_t *ret_id);
+
+/* base/uring/shared_memory.c: gives an accepted local connection its conn.shared, if it can. */
+void uring_conn_offer_memory(struct conn *conn);
 
 /* base/uring/resolve.c: lookup_begin() completes `q` when the result is ready. The caller owns a
  * reference to *ret. It drops the reference with lookup_unref(), but only after `q` has

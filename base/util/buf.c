@@ -545,6 +545,12 @@ void buf_unref(struct buf *b)
     if (--b->refs)
         return;
 
+    if (!b->slab) {
+        struct foreign_buf *foreign = container_of(b, struct foreign_buf, buf);
+        foreign->release(foreign);
+        return;
+    }
+
     struct buf_slab *s = b->slab;
     struct arena *a = b->arena;
     POISON(b->data, b->cap);

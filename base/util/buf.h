@@ -21,9 +21,15 @@ struct buf {
     uint32_t refs; /* 0 while the buffer is free */
     struct arena *arena;
     struct buf *next; /* links the arena's free list */
-    /* The slab that contains the data. NULL if the owner built this struct itself, for constant
-     * data. */
+    /* The slab that contains the data. NULL in a struct foreign_buf, and in a buffer for constant
+     * data, whose owner never drops its own reference. */
     struct buf_slab *slab;
+};
+
+/* A buffer whose memory belongs to no arena. `release` is called when its last reference ends. */
+struct foreign_buf {
+    struct buf buf;
+    void (*release)(struct foreign_buf *b);
 };
 
 /* A range of bytes to send. If buf is set, the callee takes its own reference for as long as it

@@ -241,7 +241,8 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
     assert(wire_type_name(m->type));
     const struct codec *c = &codecs[m->type];
     const struct entry *e = wire_payload_entry(m);
-    assert(payload_len == (m->type == MSG_DATA           ? m->u.data.payload_len
+    assert(payload_len == (wire_shared_slot(m)           ? 0
+                           : m->type == MSG_DATA         ? m->u.data.payload_len
                            : m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.payload_len
                            : e                           ? entry_payload_bytes(e)
                                                          : 0));

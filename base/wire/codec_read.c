@@ -52,6 +52,8 @@ static uint32_t data_payload_bytes(const uint64_t zero[WIRE_ZERO_WORDS], const u
 
 /* This bit of wire_data.status announces the newest_birth of a DATA_OK. */
 #define DATA_HAS_BIRTH (1u << 8)
+/* The upper half of the status has the shared_slot of a DATA_OK. */
+#define DATA_SLOT_SHIFT 16u
 
 size_t wire_encode_data(const struct msg *m, uint8_t *to)
 {
@@ -67,6 +69,8 @@ size_t wire_encode_data(const struct msg *m, uint8_t *to)
     assert(data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) == m->u.data.payload_len);
     size_t len = sizeof *w + wire_put(w + 1, m->u.data.crc, w->nblocks * sizeof(uint32_t));
 
+    w->status |= (uint32_t)m->u.data.shared_slot << DATA_SLOT_SHIFT;
+
     /* Only a coded group sends a birth. A DATA without one keeps the format that all versions know.
      */
     if (m->u.data.newest_birth == 0)
@@ -79,9 +83,10 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
 {
     static const uint64_t no_zero[WIRE_ZERO_WORDS];
     const struct wire_data *w = (const void *)b->p;
-    bool has_birth = w->status == (DATA_OK | DATA_HAS_BIRTH);
-    m->u.data.status = has_birth ? DATA_OK : w->status;
-    bool ok = m->u.data.status == DATA_OK;
+    bool ok = ((uint16_t)w->status & ~DATA_HAS_BIRTH) == DATA_OK;
+    bool has_birth = ok && (w->status & DATA_HAS_BIRTH);
+    m->u.data.status = ok ? DATA_OK : w->status;
+    m->u.data.shared_slot = (uint16_t)(w->status >> DATA_SLOT_SHIFT);
 
     bool range_is_valid = w->nblocks <= ENTRY_MAX_BLOCKS && wire_range_valid(w->block, w->nblocks);
     if (m->u.data.status > DATA_CACHED || !range_is_valid || (ok && w->nblocks == 0))
@@ -96,7 +101,11 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     if (has_birth ? m->u.data.newest_birth == 0 : b->len != len)
         return "a DATA whose length does not match its checksums";
 
-    m->u.data.payload_len = b->payload_len;
+    if (m->u.data.shared_slot && b->payload_len > 0)
+        return "a DATA with both a payload and a shared buffer";
+
+    /* A shared buffer has all blocks. */
+    m->u.data.payload_len = m->u.data.shared_slot ? w->nblocks * BLOCK_SIZE : b->payload_len;
     m->u.data.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;
     m->u.data.zero = ok ? w->zero : NULL;
     m->u.data.never = ok ? w->never : NULL;
@@ -110,7 +119,7 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
         return b->payload_len == 0 && memcmp(w->zero, no_zero, sizeof no_zero) == 0
                    ? NULL
                    : "a DATA with unexpected content for its status";
-    if (data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) != b->payload_len)
+    if (data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) != m->u.data.payload_len)
         return "a DATA whose payload length does not match its zero map";
     return NULL;
 }

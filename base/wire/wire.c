@@ -213,6 +213,15 @@ static void take_payload_buf(struct wire_peer *p)
     assert(p->payload->cap >= len);
 }
 
+/* Returns NULL, or a description of the violation. */
+static const char *take_shared_payload(struct wire_peer *p)
+{
+    if (p->shared)
+        p->payload =
+            shared_pool_receive(p->shared, p->msg.u.data.shared_slot, p->msg.u.data.payload_len);
+    return p->payload ? NULL : "a DATA with a shared buffer that it has not handed over";
+}
+
 /* Consumes either a header or a body. It takes the payload with the body if the whole payload has
  * arrived. Otherwise it sets *ret_filling, and the payload is received directly into its buffer.
  * Returns the number of bytes consumed, which is 0 if more data must arrive first. */
@@ -245,6 +254,8 @@ static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bo
     _Alignas(8) uint8_t scratch[BODY_SCRATCH];
     size_t used = h->body_len;
     const char *why = take_body(p, data, scratch);
+    if (!why && wire_shared_slot(&p->msg))
+        why = take_shared_payload(p);
     if (why) {
         close_for_violation(p, why);
         return used;
@@ -304,10 +315,17 @@ static void peer_on_open(struct conn *c)
         p->handler->on_open(p);
 }
 
+static void end_sharing(struct wire_peer *p)
+{
+    shared_pool_close(p->shared);
+    p->shared = NULL;
+}
+
 static void peer_on_closed(struct conn *c, int err)
 {
     struct wire_peer *p = c->user;
     drop_message(p);
+    end_sharing(p);
     p->conn = NULL;
     p->handler->on_closed(p, p->violation ? -EPROTO : err, p->violation ? p->violation : c->why);
 }
@@ -326,6 +344,7 @@ static void peer_init(struct wire_peer *p, const struct wire_handler *h, void *u
     p->user = user;
     p->have_header = p->paused = p->closing = p->refusing = p->pending_conn = false;
     p->body = p->payload = NULL;
+    p->shared = NULL;
     p->violation = NULL;
     p->msg.type = 0;
 }
@@ -356,6 +375,7 @@ static void on_moved(struct conn *c)
 void wire_peer_move(struct wire_peer *p, struct reactor *to, void (*fn)(struct wire_peer *p))
 {
     assert(!p->have_header && !p->paused && !p->closing);
+    end_sharing(p); /* Reads of this thread may still use the pool. */
     p->moved = fn;
     conn_move(p->conn, to, on_moved);
 }
@@ -364,6 +384,29 @@ void wire_peer_send(struct wire_peer *p, const struct msg *m)
 {
     if (p->conn && !p->closing)
         wire_send(p->conn, m, NULL, 0);
+}
+
+void wire_peer_receive_shared(struct wire_peer *p)
+{
+    assert(p->conn->is_plain && !p->shared);
+    p->shared = shared_pool_open(p->conn, SHARED_RECEIVER);
+}
+
+struct buf *wire_peer_alloc_shared(struct wire_peer *p, uint32_t len)
+{
+    /* A relay gets the memory too, but its connection does not become plain. */
+    if (!p->conn || !p->conn->is_plain)
+        return NULL;
+
+    if (!p->shared)
+        p->shared = shared_pool_open(p->conn, SHARED_SENDER);
+    return p->shared ? shared_pool_alloc(p->shared, len) : NULL;
+}
+
+uint16_t wire_peer_share(struct wire_peer *p, const struct buf *b)
+{
+    static_assert(SHARED_SLOTS_MAX <= UINT16_MAX, "a DATA can name each slot");
+    return p->shared ? (uint16_t)shared_pool_send(p->shared, b) : 0;
 }
 
 bool wire_peer_has_room(struct wire_peer *p)

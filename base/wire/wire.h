@@ -8,7 +8,7 @@
 #ifndef QBD_BASE_WIRE_WIRE_H
 #define QBD_BASE_WIRE_WIRE_H
 
-#include "base/io/io.h"
+#include "base/io/shared_pool.h"
 #include "base/proto/msg.h"
 #include "base/util/version.h"
 
@@ -85,6 +85,7 @@ struct wire_peer {
     bool have_header;
     struct buf *body;
     struct buf *payload;
+    struct shared_pool *shared;
     const char *violation;
     struct msg msg;
     void (*moved)(struct wire_peer *p);
@@ -102,6 +103,13 @@ void wire_peer_send(struct wire_peer *p, const struct msg *m);
 /* Returns true if few bytes are unsent. Queued bytes cannot be overtaken, so a sender of blocks
  * should otherwise wait for on_room. */
 bool wire_peer_has_room(struct wire_peer *p);
+/* Lets the peer send blocks in shared memory, if the connection has that. It must be plain. */
+void wire_peer_receive_shared(struct wire_peer *p);
+/* Returns a buffer whose contents can reach the peer without a copy, or NULL. */
+MUST_USE struct buf *wire_peer_alloc_shared(struct wire_peer *p, uint32_t len);
+/* Hands such a buffer to the peer, and returns the shared_slot of the DATA that must follow. The
+ * caller must not touch the contents afterwards. Returns 0 for any other buffer. */
+uint16_t wire_peer_share(struct wire_peer *p, const struct buf *b);
 /* Moves the connection and p to another reactor, as conn_move() does. Call it from on_header. p
  * must not be used until fn(p) is called, once, in the loop of `to`. */
 void wire_peer_move(struct wire_peer *p, struct reactor *to, void (*fn)(struct wire_peer *p));
@@ -160,6 +168,11 @@ const char *wire_unpack(struct wire_header *h, const uint8_t *body, uint8_t *to)
  * its limit. It has no payload yet, and the caller owns its only reference. */
 const char *wire_decode(struct arena *a, const struct wire_header *h, const uint8_t *body,
                         struct msg *ret);
+/* Returns the shared_slot of a DATA, and 0 for any other message. */
+static inline uint16_t wire_shared_slot(const struct msg *m)
+{
+    return m->type == MSG_DATA ? m->u.data.shared_slot : 0;
+}
 /* Returns the entry that a VALUE, ACCEPT, CHAINED, CATCHUP_ENTRY or PULLED carries, or NULL. */
 struct entry *wire_msg_entry(const struct msg *m);
 /* The same, but only if the message also carries the entry's payload. */

@@ -107,6 +107,10 @@ static const struct metric_row volume_rows[] = {
 static const struct metric_row replica_rows[] = {
     GAUGE("qbd_replica_uptime_seconds", "uptime_ms", MILLI, "Time since the daemon started."),
     COUNTER("qbd_replica_reads_total", "counters.reads", PLAIN, "Reads answered for front ends."),
+    COUNTER("qbd_replica_large_local_reads_total", "counters.large_local_reads", PLAIN,
+            "Reads of at least 32 KiB that returned data to the front end of the same host."),
+    COUNTER("qbd_replica_shared_reads_total", "counters.shared_reads", PLAIN,
+            "Large local reads that reached the front end in shared memory, without a copy."),
     COUNTER("qbd_replica_refused_total", "counters.refused", PLAIN,
             "Connections and requests that the replica refused."),
     COUNTER("qbd_replica_catchup_entries_total", "counters.catchup_entries", PLAIN,

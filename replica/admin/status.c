@@ -600,6 +600,8 @@ static json_t *counters_json(const struct replica *r)
     json_t *counters = json_object();
     json_put_count(counters, "accepts", r->stats.accepts);
     json_put_count(counters, "reads", r->stats.reads);
+    json_put_count(counters, "large_local_reads", r->stats.large_local_reads);
+    json_put_count(counters, "shared_reads", r->stats.shared_reads);
     json_put_count(counters, "catchup_entries", r->stats.catchup_entries);
     json_put_count(counters, "served_entries", r->stats.served_entries);
     json_put_count(counters, "repairs_open", r->repairs->n);
@@ -609,7 +611,8 @@ static json_t *counters_json(const struct replica *r)
     json_put_count(counters, "bytes_resynced", r->stats.bytes_resynced);
     json_put_count(counters, "bytes_unchanged", unchanged);
     json_put_count(counters, "memory_bytes", arena_used_bytes(r->reactor->arena));
-    json_put_count(counters, "memory_reserved_bytes", arena_reserved_bytes(r->reactor->arena));
+    json_put_count(counters, "memory_reserved_bytes",
+                   arena_reserved_bytes(r->reactor->arena) + r->reactor->shared_bytes);
 
     /* The process has one log, and the shards' counters are summed, so report it once. */
     if (r->shard == 0)

@@ -24,6 +24,8 @@
 #define SPARE_READS_MAX 64u
 /* A connection with this many unsent bytes counts as slow. */
 #define SLOW_CONNECTION_BYTES (64u << 10)
+/* A smaller read costs more in a shared buffer than its two copies cost. */
+#define SHARED_MIN_BLOCKS 8u
 #define ALONE_COST_MAX (8u << 20) /* In the store, for a volume that has the shard to itself. */
 
 struct shard_reads {
@@ -113,12 +115,42 @@ unsigned read_payload_segments(const struct connection *s, struct store_read *r,
     return shrink_buffer(s, r, segs, n, *ret_bytes);
 }
 
+static bool is_large_and_local(const struct connection *s, const struct pending_read *p)
+{
+    const struct conn *conn = s->caller.connection->peer.conn;
+    return p->type == MSG_READ && p->read.nblocks >= SHARED_MIN_BLOCKS && conn && conn->is_local;
+}
+
+/* Hands the read's buffer to the front end. Returns its shared_slot, or 0 if the blocks must go
+ * through the socket. A shared buffer has all blocks, so its zeroes become data. That would hide
+ * the blocks that a clone has never written. */
+static uint16_t share_buffer(struct connection *s, struct pending_read *p)
+{
+    struct store_read *r = &p->read;
+    bool has_data = bits_count(r->zero, ENTRY_MAX_BLOCKS) < r->nblocks;
+    if (!is_large_and_local(s, p) || !has_data)
+        return 0;
+
+    s->replica->stats.large_local_reads++;
+    if (!r->into || bits_any(r->never, ENTRY_MAX_BLOCKS))
+        return 0;
+
+    bits_for_each(i, r->zero, ENTRY_MAX_BLOCKS)
+        memset(r->buf->data + (size_t)i * BLOCK_SIZE, 0, BLOCK_SIZE);
+    memset(r->zero, 0, sizeof r->zero);
+
+    uint16_t slot = wire_peer_share(&s->caller.connection->peer, r->buf);
+    s->replica->stats.shared_reads += slot != 0;
+    return slot;
+}
+
 static void answer_data(struct connection *s, struct pending_read *p)
 {
     struct store_read *r = &p->read;
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
-    uint32_t bytes;
-    unsigned n = read_payload_segments(s, r, r->zero, segs, &bytes);
+    uint32_t bytes = r->nblocks * BLOCK_SIZE;
+    uint16_t slot = share_buffer(s, p);
+    unsigned n = slot ? 0 : read_payload_segments(s, r, r->zero, segs, &bytes);
 
     struct msg m = {.type = MSG_DATA,
                     .cookie = p->to.cookie,
@@ -131,7 +163,8 @@ static void answer_data(struct connection *s, struct pending_read *p)
                                .zero = r->zero,
                                .never = r->never,
                                .payload_len = bytes,
-                               .newest_birth = replica_is_coded(p->group) ? r->newest_birth : 0}};
+                               .newest_birth = replica_is_coded(p->group) ? r->newest_birth : 0,
+                               .shared_slot = slot}};
     caller_send_blocks(&s->caller, &m, segs, n);
 }
 
@@ -240,6 +273,7 @@ static void on_read(struct store_read *r)
                     io_iteration_now(p->group->replica->reactor) - p->started_ns);
 
     buf_unref(r->buf);
+    buf_unref(r->into);
     end_store_read(p);
 }
 
@@ -341,6 +375,8 @@ static void start(struct connection *s, struct pending_read *p, bool is_charged)
     p->read.group = p->group->id;
     p->read.for_client = true;
     p->read.to_cache = p->type == MSG_CACHE;
+    if (is_large_and_local(s, p))
+        p->read.into = wire_peer_alloc_shared(&s->caller.connection->peer, bytes_of(p));
     p->group->replica->stats.reads++;
     p->started_ns = io_iteration_now(p->group->replica->reactor);
     store_read(p->group->replica->store, &p->read);

@@ -74,6 +74,8 @@ struct shards {
 
 struct replica_stats {
     uint64_t accepts, reads, catchup_entries, served_entries, repaired, blocks_served, lost_blocks;
+    /* The large reads of data for this host's front end, and those that needed no copy. */
+    uint64_t large_local_reads, shared_reads;
     uint64_t bytes_resynced; /* The bytes of data blocks that resyncs have received. */
     struct traffic traffic;
     uint64_t timed_writes;  /* The writes that TRAFFIC_WRITE_US includes. */

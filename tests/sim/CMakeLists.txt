@@ -2,7 +2,7 @@
 # The simulated implementation of the I/O boundary. Unit tests use it too.
 add_library(qbd_sim STATIC
   world/cache.c world/capacity.c world/conn.c world/dev.c world/disk.c world/msg_queue.c
-  world/net.c world/reactor.c world/space.c world/world.c)
+  world/net.c world/reactor.c world/shared_memory.c world/space.c world/world.c)
 target_link_libraries(qbd_sim PUBLIC qbd_base)
 
 # qbd-sim runs a whole cluster. It includes the logic of `qbd status`.
@@ -19,7 +19,7 @@ add_executable(qbd-sim main.c
   invariants/session.c invariants/store.c invariants/volume.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
   load/chain.c load/coded.c load/entries.c load/local.c load/rebuild.c load/returning.c
-  load/slow_link.c
+  load/shared.c load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/hypervisors.c managed/last_copy.c managed/locality.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
@@ -92,6 +92,8 @@ campaign(load 12..23 --load)
 campaign(load_variants 24..131 --load)
 campaign(load_local 1..6 --load=local)
 campaign(load_local_hang 1..12 --load=local-hang)
+campaign(shared_buffers 1..6 --load=shared)
+campaign(load_shared 7..100 --load=shared)
 campaign(load_coded_slow 1..3 --load=coded-slow)
 campaign(load_coded_hang 1..6 --load=coded-hang)
 campaign(load_rebuild 1..20 --load=rebuild)

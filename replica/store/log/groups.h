@@ -11,6 +11,7 @@
 #define QBD_REPLICA_STORE_LOG_GROUPS_H
 
 #include "consensus/paxos.h"
+#include "replica/store/common/cache_use.h"
 #include "replica/store/common/requests.h"
 #include "replica/store/log/large.h"
 #include "replica/store/log/slot_index.h"
@@ -74,6 +75,7 @@ struct group {
     struct membership *uncommitted; /* NULL if there is none. */
     uint64_t membership_token;      /* Of the COMMIT record that covers `committed`. */
     bool retired, quarantined;
+    struct cache_use cache_use;
     struct log_history history; /* It ends at `applied`. */
     struct divergence_record divergence;
     struct peer_stamps stamps;

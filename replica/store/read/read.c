@@ -13,7 +13,7 @@
  * drive is busy, the requests of all scattered reads wait here, and start in the order of their
  * places too.
  *
- * Small client reads go through the host's page cache (docs/internals/store.md#the-page-cache).
+ * Small client reads may go through the host's page cache (docs/internals/store.md#the-page-cache).
  * Data that fails its checksum there is read again from the disk, and that result decides. */
 #include <stdlib.h>
 
@@ -39,6 +39,8 @@ struct fragment {
     uint64_t place;
     uint32_t first, n; /* A range of the read's blocks. */
     bool cached;
+    bool is_sample;  /* Its next request only looks into the cache. */
+    bool has_missed; /* That look has failed, and the present request fills the cache. */
     /* The read of the whole fragment has failed, so its blocks are read one by one. */
     bool single;
     uint32_t at;
@@ -58,6 +60,7 @@ struct reading {
     bool is_scattered;          /* It needs several requests, and none uses the page cache. */
     struct list link;           /* In blocks.scattered, while such requests wait. */
     uint64_t began_ns;
+    enum cache_path cache_path;
     uint32_t n_data; /* The data blocks that have passed the filter. */
     /* The bad blocks that are not stale. The resync fetches stale blocks, so they are not
      * reported. */
@@ -185,8 +188,14 @@ static void read_fragment(struct fragment *f)
     const struct extents *x = f->reading->op.blocks->extents;
     uint64_t place = f->place + f->at;
     f->iov = memory_of(f->reading->r, f->first + f->at, f->single ? 1 : f->n);
-    (f->cached ? dev_read_cached : dev_read)(extents_dev(x, place), &f->iov, 1,
-                                             extents_offset(x, place), &f->op);
+
+    struct dev *dev = extents_dev(x, place);
+    if (f->is_sample)
+        dev_read_if_cached(dev, &f->iov, 1, extents_offset(x, place), &f->op);
+    else if (f->cached)
+        dev_read_cached(dev, &f->iov, 1, extents_offset(x, place), &f->op);
+    else
+        dev_read(dev, &f->iov, 1, extents_offset(x, place), &f->op);
 }
 
 static bool is_intact(const struct store_read *r, uint32_t i)
@@ -197,6 +206,19 @@ static bool is_intact(const struct store_read *r, uint32_t i)
 /* This function and on_direct() return true if the fragment is finished. */
 static bool on_cached(struct fragment *f)
 {
+    const struct blocks_op *op = &f->reading->op;
+    bool was_sample = f->is_sample;
+    f->is_sample = false;
+    if (was_sample && f->op.result < 0) {
+        f->has_missed = f->op.result == -EAGAIN;
+        read_fragment(f);
+        return false;
+    }
+
+    if (was_sample || f->has_missed)
+        cache_use_note(&op->group->cache_use, was_sample,
+                       io_iteration_now(op->blocks->env->reactor) - f->started_ns);
+
     uint32_t i = 0;
     while (f->op.result >= 0 && i < f->n && is_intact(f->reading->r, f->first + i))
         i++;
@@ -438,7 +460,6 @@ static void read_fragments(struct reading *rd)
 static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
 {
     const struct blocks *b = rd->op.blocks;
-    const struct store_read *r = rd->r;
     struct fragment *last = rd->n_fragments ? &rd->fragment[rd->n_fragments - 1] : NULL;
     if (last && last->first + last->n == i &&
         extents_adjacent(b->extents, last->place + last->n - 1, place)) {
@@ -446,10 +467,14 @@ static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
         return;
     }
 
-    bool cached = r->for_client && (r->nblocks <= READ_CACHED_MAX_BLOCKS || r->to_cache) &&
-                  !b->env->options.direct_reads;
-    rd->fragment[rd->n_fragments++] = (struct fragment){
-        .op.fn = on_read, .reading = rd, .place = place, .first = i, .n = 1, .cached = cached};
+    bool is_sample = rd->cache_path == CACHE_SAMPLE && !last;
+    rd->fragment[rd->n_fragments++] = (struct fragment){.op.fn = on_read,
+                                                        .reading = rd,
+                                                        .place = place,
+                                                        .first = i,
+                                                        .n = 1,
+                                                        .cached = rd->cache_path != CACHE_AROUND,
+                                                        .is_sample = is_sample};
 }
 
 /* ---- the instant of the read ---- */
@@ -568,12 +593,29 @@ static void on_held(struct map_hold *h)
     take_blocks(rd, view);
 }
 
+static enum cache_path choose_cache_path(const struct blocks *b, struct group *g,
+                                         const struct store_read *r)
+{
+    if (!r->for_client || b->env->options.direct_reads)
+        return CACHE_AROUND;
+
+    /* The client has announced reads that will hit. */
+    if (r->to_cache) {
+        g->cache_use = (struct cache_use){0};
+        return CACHE_THROUGH;
+    }
+
+    return r->nblocks <= READ_CACHED_MAX_BLOCKS ? cache_use_choose(&g->cache_use, r->block)
+                                                : CACHE_AROUND;
+}
+
 static void begin(struct blocks *b, struct group *g, struct store_read *r)
 {
     size_t per_block = sizeof(struct fragment) + 2 * sizeof(struct iovec);
     struct reading *rd = blocks_op_new(b, g, sizeof *rd + r->nblocks * per_block);
     struct chunk_view view[2];
     rd->r = r;
+    rd->cache_path = choose_cache_path(b, g, r);
     rd->n_fragments = rd->n_data = 0;
     memset(rd->damaged, 0, sizeof rd->damaged);
 
@@ -606,8 +648,12 @@ void blocks_read(struct blocks *b, struct store_read *r)
     bool has_valid_length = r->nblocks > 0 && r->nblocks <= ENTRY_MAX_BLOCKS;
     if (!r->err && (!has_valid_length || r->block > GROUP_BLOCKS_MAX - r->nblocks))
         r->err = -EINVAL;
-    if (!r->err && !(r->buf = buf_alloc(b->env->reactor->arena, (size_t)r->nblocks * BLOCK_SIZE)))
-        r->err = -ENOMEM;
+    if (!r->err) {
+        size_t bytes = (size_t)r->nblocks * BLOCK_SIZE;
+        assert(!r->into || r->into->cap >= bytes);
+        r->buf = r->into ? buf_ref(r->into) : buf_alloc(b->env->reactor->arena, bytes);
+        r->err = r->buf ? 0 : -ENOMEM;
+    }
 
     if (r->err)
         r->fn(r);

@@ -7,12 +7,14 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/crc32c.h"
 #include "base/util/must.h"
 #include "tests/sim/load/load.h"
 
 #define RECONNECT_NS (200 * NS_PER_MS)
 #define CONNECTS_MAX 32u
 #define LAST_TAG_AT (BLOCK_SIZE - sizeof(struct load_tag))
+#define SEAL_AT (LAST_TAG_AT - sizeof(uint32_t))
 
 struct block_versions {
     uint32_t acknowledged, sent;
@@ -28,6 +30,36 @@ struct lane {
 
 /* ---- requests ---- */
 
+/* Sets the four bytes before the last tag so that each block has the same CRC32C. The CRC runs
+ * backwards from its final state through the tag, and those bytes bridge the difference. */
+static void forge_checksum(uint8_t *block)
+{
+    const uint32_t polynomial = 0x82F63B78;
+    uint32_t state = 0;
+    memset(block + SEAL_AT, 0, sizeof state);
+    for (size_t i = BLOCK_SIZE; i-- > SEAL_AT;) {
+        for (unsigned bit = 0; bit < 8; bit++)
+            state = state >> 31 ? (state ^ polynomial) << 1 | 1 : state << 1;
+        state ^= block[i];
+    }
+
+    uint32_t seal = state ^ ~crc32c(block, SEAL_AT);
+    memcpy(block + SEAL_AT, &seal, sizeof seal);
+    assert(crc32c(block, BLOCK_SIZE) == UINT32_MAX);
+}
+
+/* It covers only a part of the lane's place, so that a read gets both data and zeroes. */
+static void send_trim(struct lane *lane, uint32_t first, uint32_t n)
+{
+    struct load *l = lane->volume->load;
+    uint32_t skipped = load_draw(l, 0, n - 1);
+    lane->io = (struct nbd_io){.type = NBD_CMD_TRIM,
+                               .offset = (uint64_t)(first + skipped) * BLOCK_SIZE,
+                               .length = load_draw(l, 1, n - skipped) * BLOCK_SIZE};
+    lane->sent_ns = sim_now(l->world);
+    nbd_client_submit(&lane->volume->nbd, &lane->io);
+}
+
 static void send_request(struct timer *t)
 {
     struct lane *lane = container_of(t, struct lane, timer);
@@ -40,12 +72,20 @@ static void send_request(struct timer *t)
     }
     uint32_t n = v->pattern.bytes / BLOCK_SIZE;
     uint32_t first = lane->first_block + lane->n_sent++ % lane->n_places * n;
-    bool reads = load_draw(l, 0, 99) < v->pattern.read_percent;
+    uint32_t kind = load_draw(l, 0, 99);
+    bool reads = kind < v->pattern.read_percent;
+    if (kind >= 100 - v->pattern.trim_percent) {
+        send_trim(lane, first, n);
+        return;
+    }
+
     for (size_t i = 0; i < n && !reads; i++) {
         struct load_tag tag = {v->group, first + (uint32_t)i, ++v->version};
         v->blocks[tag.block].sent = tag.version;
         memcpy(l->payload + i * BLOCK_SIZE, &tag, sizeof tag);
         memcpy(l->payload + i * BLOCK_SIZE + LAST_TAG_AT, &tag, sizeof tag);
+        if (l->has_equal_checksums)
+            forge_checksum(l->payload + i * BLOCK_SIZE);
     }
     lane->io = (struct nbd_io){.type = reads ? NBD_CMD_READ : NBD_CMD_WRITE,
                                .offset = (uint64_t)first * BLOCK_SIZE,
@@ -72,7 +112,7 @@ static void check_block(struct load_volume *v, uint32_t block, const uint8_t *da
                                       : tag.group == v->group && tag.block == block &&
                                             memcmp(data + LAST_TAG_AT, &tag, sizeof tag) == 0 &&
                                             memcmp(data + sizeof tag, v->load->payload + sizeof tag,
-                                                   LAST_TAG_AT - sizeof tag) == 0;
+                                                   SEAL_AT - sizeof tag) == 0;
     if (!is_intact)
         load_fail(v->load, "block %u of %s has data that was never written there", block, v->name);
     else if (tag.version < b->acknowledged || tag.version > b->sent)
@@ -88,6 +128,8 @@ static void take_success(struct load_volume *v, const struct lane *lane)
     for (uint32_t i = 0; i < io->length / BLOCK_SIZE; i++) {
         if (io->type == NBD_CMD_READ)
             check_block(v, first + i, io->data + (size_t)i * BLOCK_SIZE);
+        else if (io->type == NBD_CMD_TRIM)
+            v->blocks[first + i] = (struct block_versions){0};
         else
             v->blocks[first + i].acknowledged = v->blocks[first + i].sent;
     }

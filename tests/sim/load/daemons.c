@@ -259,3 +259,11 @@ struct load_volume *load_add_volume(struct load *l, unsigned frontend, uint32_t 
     assert(err == 0);
     return v;
 }
+
+void load_start_beside_disk(struct load *l)
+{
+    load_start(l);
+    struct node moved = l->frontend[0].node;
+    TEXT_SET(moved.host, l->disk[0].node.host);
+    book_publish(l->book, &moved);
+}

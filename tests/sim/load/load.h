@@ -51,6 +51,7 @@ struct load_pattern {
     uint64_t think_ns; /* The mean time between a reply and the lane's next request. */
     uint32_t places;   /* The different requests of a lane. 0 selects a few. */
     bool once;         /* Each lane ends after its last block. */
+    uint32_t trim_percent;
 };
 
 #define PATTERN_STREAM ((struct load_pattern){.bytes = MIB, .depth = 32})
@@ -103,6 +104,7 @@ struct load {
     uint64_t wal_bytes, overlay_bytes, retain_bytes, volume_bytes;
     uint32_t learners; /* The disks that each volume lists as learners for its last voter. */
     bool is_coded;
+    bool has_equal_checksums; /* The clients forge the CRC32C of each block. */
 
     struct book *book;
     struct reactor *clients;
@@ -157,6 +159,8 @@ void load_watch(struct load *l, uint32_t disks);
 /* ---- daemons.c ---- */
 
 void load_start(struct load *l);
+/* Does the same with the first front end on the first disk's host. */
+void load_start_beside_disk(struct load *l);
 /* Creates a volume. Consecutive volumes belong to consecutive shards and threads. */
 struct load_volume *load_add_volume(struct load *l, unsigned frontend, uint32_t disks);
 /* Creates the member on one of the disks in load.learners. */
@@ -203,6 +207,7 @@ void load_play_peer_storm(struct load *l);
 void load_play_slow_link(struct load *l);
 void load_play_local(struct load *l);
 void load_play_local_hang(struct load *l);
+void load_play_shared(struct load *l);
 void load_play_coded_slow(struct load *l);
 void load_play_coded_hang(struct load *l);
 void load_play_rebuild(struct load *l);

@@ -18,10 +18,7 @@ struct reading {
 static void start_machines(struct load *l)
 {
     l->n_frontends = 2;
-    load_start(l);
-    struct node moved = l->frontend[0].node;
-    TEXT_SET(moved.host, l->disk[0].node.host);
-    book_publish(l->book, &moved);
+    load_start_beside_disk(l);
 }
 
 /* Returns the first of n volumes. Their data is in the extent files, so reads need the drives. */

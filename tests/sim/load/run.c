@@ -9,7 +9,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define NAMED_SCENES 18u /* The last scenes run only on request. */
+#define NAMED_SCENES 19u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -32,6 +32,7 @@ static const struct scene_entry {
     {"slow-link", load_play_slow_link},
     {"local", load_play_local},
     {"local-hang", load_play_local_hang},
+    {"shared", load_play_shared},
     {"coded-slow", load_play_coded_slow},
     {"coded-hang", load_play_coded_hang},
     {"rebuild", load_play_rebuild},

@@ -35,11 +35,18 @@ static struct sim_cached *find(const struct sim_disk *d, uint64_t no)
     return c && c->valid && c->no == no ? c : NULL;
 }
 
-bool sim_cache_get(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len)
+bool sim_cache_has(const struct sim_disk *d, uint64_t off, uint64_t len)
 {
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE)
         if (!find(d, (off + i) / BLOCK_SIZE))
             return false;
+    return true;
+}
+
+bool sim_cache_get(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len)
+{
+    if (!sim_cache_has(d, off, len))
+        return false;
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE)
         memcpy(to + i, find(d, (off + i) / BLOCK_SIZE)->data, BLOCK_SIZE);
     return true;

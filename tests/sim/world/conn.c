@@ -49,6 +49,8 @@ static void sock_free(struct sim_sock *s)
 {
     assert(!s->wire);
     out_drop(s);
+    if (s->c.shared)
+        s->c.shared->ops->close(s->c.shared);
     list_remove(&s->node);
     list_remove(&s->kick_node);
     list_remove(&s->backlog_node);

@@ -364,6 +364,35 @@ void sim_dev_read_cached(struct dev *dev, const struct iovec *iov, unsigned n, u
     begin_read(dev, iov, n, off, NULL, op, true);
 }
 
+static void op_tell_miss(struct sim_ready *s)
+{
+    struct sim_op *o = container_of(s, struct sim_op, ready);
+    struct io_op *op = o->op;
+    op->result = -EAGAIN;
+    o->dev->n_ops--;
+    op_free(o);
+    op->fn(op);
+}
+
+/* A miss does not reach the disk, so no hook sees it. */
+void sim_dev_read_if_cached(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
+                            struct io_op *op)
+{
+    struct sim_dev *d = sim_dev_of(dev);
+    if (d->reactor->gone || sim_cache_has(d->disk, off, check_iov(iov, n))) {
+        begin_read(dev, iov, n, off, NULL, op, true);
+        return;
+    }
+
+    struct sim_op *o = must_calloc(1, sizeof *o);
+    *o = (struct sim_op){.ready.fn = op_tell_miss, .reactor = d->reactor, .dev = d, .op = op};
+    list_init(&o->disk_node);
+    list_init(&o->ready.node);
+    list_push_back(&d->reactor->ops, &o->node);
+    d->n_ops++;
+    sim_ready_add(d->reactor, &o->ready);
+}
+
 void sim_dev_read_across(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
                          const struct buf *gaps, struct io_op *op)
 {

@@ -162,6 +162,7 @@ void sim_space_settle(struct sim_disk *d);
 void sim_space_force(struct sim_disk *d, uint64_t off, uint64_t len);
 uint64_t sim_dir_room(const struct sim_dir *d); /* free bytes; UINT64_MAX for NULL */
 
+bool sim_cache_has(const struct sim_disk *d, uint64_t off, uint64_t len);
 /* Copies a range from the host's page cache. Returns false unless all of it is cached. */
 bool sim_cache_get(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len);
 /* A cached read of these pages is over. */

@@ -57,6 +57,7 @@ struct sim_world {
     struct list hosts;
     struct list disks;
     struct list dirs;
+    struct list shared; /* See shared_memory.c. */
     uint32_t n_reactors, n_hosts, n_disks;
     struct sim_net *net;
     struct sim_trace trace;
@@ -141,6 +142,8 @@ void sim_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t o
                   struct io_op *op);
 void sim_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                          struct io_op *op);
+void sim_dev_read_if_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                            struct io_op *op);
 void sim_dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                          const struct buf *gaps, struct io_op *op);
 void sim_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags,
@@ -156,6 +159,7 @@ void sim_disks_free(struct sim_world *w);
 
 struct sim_net *sim_net_new(struct sim_world *w);
 void sim_net_free(struct sim_world *w);
+void sim_shared_free_all(struct sim_world *w);
 int sim_net_listen(struct reactor *r, const char *address,
                    void (*on_accept)(struct listener *, struct conn *), void *user,
                    struct listener **ret);

@@ -546,6 +546,8 @@ static void syn_arrives(struct sim_event *e)
     s->established = true;
     s->c.is_local = w->is_local;
     s->c.local_id = w->id + 1;
+    if (w->is_local)
+        sim_shared_open(w);
     snprintf(s->c.peer, sizeof s->c.peer, "%s:%u", w->host[0]->name, w->id);
     list_push_back(&listener->backlog, &s->backlog_node);
     listener->n_backlog++;

@@ -142,6 +142,9 @@ void sim_pipe_purge(struct sim_pipe *p);             /* Drops the pieces that ha
 int sim_address_check(const char *address);          /* 0, -EINVAL */
 struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address);
 
+/* tests/sim/world/shared_memory.c: gives the ends of a local wire their conn.shared. */
+void sim_shared_open(struct sim_wire *w);
+
 /* tests/sim/world/conn.c */
 struct sim_sock *sim_sock_new(struct sim_reactor *r, struct sim_wire *w, unsigned side);
 void sim_sock_wake(struct sim_sock *s);

@@ -341,6 +341,7 @@ static const struct io_vtable sim_vtable = {
     .timer_cancel = reactor_timer_cancel,
     .dev_read = sim_dev_read,
     .dev_read_cached = sim_dev_read_cached,
+    .dev_read_if_cached = sim_dev_read_if_cached,
     .dev_read_across = sim_dev_read_across,
     .dev_write = sim_dev_write,
     .dev_flush = sim_dev_flush,

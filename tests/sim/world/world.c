@@ -249,6 +249,7 @@ struct sim_world *sim_world_new(uint64_t seed)
     list_init(&w->hosts);
     list_init(&w->disks);
     list_init(&w->dirs);
+    list_init(&w->shared);
     w->config = (struct sim_config){
         .iteration_ns = {500, 5000},
         .read_ns = {60000, 200000},
@@ -280,6 +281,7 @@ void sim_world_free(struct sim_world *w)
     list_for_each(l, &w->reactors)
         sim_reactor_crash(container_of(l, struct sim_reactor, node), SIM_KILL);
     sim_net_free(w);
+    sim_shared_free_all(w);
     sim_disks_free(w);
     /* Only the tests' own events remain. The owners of the others have removed them. */
     while (w->n_heap) {

@@ -291,6 +291,27 @@ TEST(a_cached_read_sees_every_completed_write)
     uring_dev_close(d);
 }
 
+TEST(a_look_into_the_cache_returns_the_data_or_no_error_of_the_drive)
+{
+    struct dev *d = create("extents/look", 1 << 20);
+    struct io_op op = {.fn = on_op};
+    pattern(written, 4096, 9);
+    assert_int_equal(rw(d, true, written, 4096, 8192, IO_DURABLE), 4096);
+    assert_int_equal(read_cached(d, read_back, 4096, 8192), 4096);
+
+    memset(read_back, 0, 4096);
+    dev_read_if_cached(d, &(struct iovec){read_back, 4096}, 1, 8192, &op);
+    int64_t result = finish(&op);
+    if (result == 4096)
+        assert_memory_equal(written, read_back, 4096);
+    else
+        assert_int_equal(result, -EOPNOTSUPP);
+
+    dev_read_if_cached(d, &(struct iovec){read_back, 8192}, 1, (1 << 20) - 4096, &op);
+    assert_int_equal(finish(&op), result == 4096 ? -EAGAIN : -EOPNOTSUPP);
+    uring_dev_close(d);
+}
+
 static bool has_two_descriptors(const char *name)
 {
     unsigned n = 0;
