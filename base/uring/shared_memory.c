@@ -34,19 +34,19 @@ static struct mapping *mapping_of(struct shared_memory *m)
     return container_of(m, struct mapping, memory);
 }
 
-static int mapping_allocate(struct shared_memory *m, size_t off, size_t len)
+static int memory_allocate(struct shared_memory *m, size_t off, size_t len)
 {
     return fallocate(mapping_of(m)->fd, 0, (off_t)off, (off_t)len) < 0 ? -errno : 0;
 }
 
 /* MADV_REMOVE would fail, because the daemons lock their memory. */
-static void mapping_discard(struct shared_memory *m, size_t off, size_t len)
+static void memory_discard(struct shared_memory *m, size_t off, size_t len)
 {
     int mode = FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE;
     (void)fallocate(mapping_of(m)->fd, mode, (off_t)off, (off_t)len);
 }
 
-static void mapping_close(struct shared_memory *m)
+static void memory_close(struct shared_memory *m)
 {
     munmap(m->data, m->size_bytes);
     if (mapping_of(m)->fd >= 0)
@@ -57,7 +57,7 @@ static void mapping_close(struct shared_memory *m)
 /* Returns NULL on failure. The mapping does not own the descriptor yet. */
 static struct mapping *mapping_new(int fd, size_t size_bytes)
 {
-    static const struct shared_memory_ops ops = {mapping_allocate, mapping_discard, mapping_close};
+    static const struct shared_memory_ops ops = {memory_allocate, memory_discard, memory_close};
     void *data = mmap(NULL, size_bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (data == MAP_FAILED)
         return NULL;

@@ -41,8 +41,9 @@ unit_tests(base discovery gate parse USES qbd_sim)
 unit_tests(base/rpc refusal rpc USES qbd_sim)
 add_test(NAME sim/load_discovery COMMAND test_gate *_little_traffic)
 set_tests_properties(sim/load_discovery PROPERTIES LABELS sim TIMEOUT ${timeout_s})
-unit_tests(base buf crc32c entry error fair_queue hash log send_window shared_pool spin table timer
-  uring* USES qbd_base)
+unit_tests(base buf crc32c entry error fair_queue hash log send_window spin table timer uring*
+  USES qbd_base)
+unit_tests(base/io shared_pool USES qbd_base)
 unit_tests(base/api remedy USES qbd_base)
 unit_tests(base/input json_stream mount_table secret USES qbd_base)
 unit_tests(base/uring clock name_cache USES qbd_base)

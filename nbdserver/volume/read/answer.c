@@ -39,6 +39,10 @@ const char *answer_check(const struct msg *m, const struct group_read *r)
 
 int answer_verify(const struct msg *m, const struct buf *payload)
 {
+    /* The replica has verified the blocks in this very memory. */
+    if (m->u.data.shared_slot)
+        return -1;
+
     const uint8_t *p = payload ? payload->data : NULL;
     uint32_t n_left = m->u.data.payload_len / BLOCK_SIZE;
 

@@ -11,7 +11,8 @@
  * Time limits are a matter for the owner of the read.
  *
  * Every block is checked against the CRC that the front end computed when the block was written.
- * The check happens here, after the last hop, so it catches corruption anywhere on the way.
+ * The check happens after the last hop, so it catches corruption anywhere on the way. That is here,
+ * unless the replica has read into a shared buffer.
  */
 #include <stdlib.h>
 

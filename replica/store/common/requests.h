@@ -42,7 +42,9 @@ struct store_read {
     bool for_client;
     bool to_cache; /* With for_client: use the page cache regardless of the read's length. */
     struct store_read_filter *filter; /* NULL to read all blocks. */
-    struct buf *into; /* NULL, or the buffer to fill. The caller keeps its reference. */
+    /* NULL, or the buffer to fill, in which the blocks from memory are verified too. The caller
+     * keeps its reference. */
+    struct buf *into;
     void (*fn)(struct store_read *r);
     void *user;
     /* The results. The bitmaps have one bit for each block of the read. Only `never` overlaps

@@ -513,6 +513,8 @@ static void take_block(struct reading *rd, uint32_t i, const struct block_state 
         bit_set(r->filter->omitted, i);
     } else if (s->data) {
         memcpy(r->buf->data + (size_t)i * BLOCK_SIZE, s->data, BLOCK_SIZE);
+        /* No later check follows for a buffer that the caller shares. */
+        bit_assign(r->bad, i, r->into && !is_intact(r, i));
     } else {
         add_to_fragment(rd, i, s->pointer.place);
     }

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Large local reads arrive in shared memory, and do not tie the front end to the replica's drive."""
+"""Large local reads arrive in shared memory, and do not tie the front end to the drive."""
 import os
 import re
 from pathlib import Path
