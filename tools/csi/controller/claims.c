@@ -25,6 +25,12 @@ static struct {
 struct pass {
     struct grpc_call *call;
     json_t *volumes, *claims, *classes; /* By their id, their UID and their name. */
+    json_t *bound;                      /* The ids of the volumes that a claim is bound to. */
+};
+
+struct choice {
+    const char *schedule; /* A template, NO_SCHEDULE, or "" for the default schedule. */
+    bool is_annotated;    /* Otherwise it comes from the StorageClass. */
 };
 
 /* Returns the elements of an array as an object, or NULL for NULL. */
@@ -51,8 +57,7 @@ static bool patch(struct grpc_call *call, json_t *volume, json_t *body)
     return managers_ask(call, "PATCH", body, "/v1/volumes/%s", json_text(volume, "id")).json;
 }
 
-/* Each choice is a template, NO_SCHEDULE, or "" for the default schedule. The new schedule comes
- * first, so a failure leaves the old one. */
+/* The new schedule comes first, so a failure leaves the old one. */
 static bool change_schedule(struct grpc_call *call, json_t *volume, const char *old,
                             const char *new)
 {
@@ -90,66 +95,89 @@ static void report_failure(struct grpc_call *call, json_t *claim, const char *sc
                  (struct event){"Warning", "ScheduleNotSet", message, json_text(metadata, "uid")});
 }
 
+static struct choice last_choice(struct pass *p, json_t *volume, const char *of_class)
+{
+    const char *options = json_text(volume, "claim_options");
+    if (*options)
+        return (struct choice){grpc_text(p->call, "%s", claim_option(options, "schedule").s),
+                               *claim_option(options, "annotated").s};
+
+    /* At first, only the StorageClass can have given the volume a schedule. */
+    bool has_that_of_class = json_has_text(json_object_get(volume, "schedules"), of_class);
+    return (struct choice){has_that_of_class ? of_class : "", false};
+}
+
 /* Returns the choice that is now in effect. It acts only when the choice changes, so an operator's
  * later change of the schedules stays. */
-static const char *follow_schedule(struct pass *p, json_t *volume, json_t *claim)
+static struct choice follow_schedule(struct pass *p, json_t *volume, json_t *claim)
 {
     json_t *class = json_object_get(p->classes, kube_text(claim, "spec.storageClassName"));
     const char *of_class = kube_text(class, "parameters.schedule");
-    const char *wanted =
-        json_text_or(kube_member(claim, "metadata.annotations"), SCHEDULE_ANNOTATION, of_class);
+    const char *annotation =
+        json_text_or(kube_member(claim, "metadata.annotations"), SCHEDULE_ANNOTATION, NULL);
+    struct choice old = last_choice(p, volume, of_class);
 
-    /* At first, only the StorageClass can have given the volume a schedule. */
-    const char *options = json_text(volume, "claim_options");
-    bool has_that_of_class = json_has_text(json_object_get(volume, "schedules"), of_class);
-    const char *old = *options ? grpc_text(p->call, "%s", claim_option(options, "schedule").s)
-                      : has_that_of_class ? of_class
-                                          : "";
-    if (strcmp(old, wanted) == 0 || change_schedule(p->call, volume, old, wanted))
+    /* To delete or replace a StorageClass must not end the backups of its volumes. */
+    if (!annotation && !old.is_annotated && *old.schedule)
+        return old;
+
+    struct choice wanted = {annotation ? annotation : of_class, annotation != NULL};
+    if (strcmp(old.schedule, wanted.schedule) == 0 ||
+        change_schedule(p->call, volume, old.schedule, wanted.schedule))
         return wanted;
 
-    report_failure(p->call, claim, wanted);
+    report_failure(p->call, claim, wanted.schedule);
     return old;
 }
 
-static void update_volume(struct pass *p, json_t *object)
+/* Returns the volume of a user's PersistentVolume, or NULL. A manager of 0.4 records no claims. */
+static json_t *find_volume(struct pass *p, json_t *object)
 {
-    const char *id = kube_text(object, "spec.csi.volumeHandle");
-    if (strncmp(id, CLAIM_SHARE_PREFIX, strlen(CLAIM_SHARE_PREFIX)) == 0)
-        id += strlen(CLAIM_SHARE_PREFIX);
+    const char *name = kube_text(object, "metadata.name");
+    bool is_of_user = strcmp(kube_text(object, "spec.csi.driver"), CSI_DRIVER_NAME) == 0 &&
+                      strncmp(name, SHARE_VOLUME_PREFIX, strlen(SHARE_VOLUME_PREFIX)) != 0;
+
+    const char *id = csi_plain_id(kube_text(object, "spec.csi.volumeHandle"));
     json_t *volume = json_object_get(p->volumes, id);
+    return is_of_user && json_object_get(volume, "claim") ? volume : NULL;
+}
+
+static void record_claim(struct pass *p, json_t *object)
+{
+    json_t *volume = find_volume(p, object);
     json_t *claim = json_object_get(p->claims, kube_text(object, "spec.claimRef.uid"));
-
-    /* A manager of 0.4 has no such property. A missing PersistentVolume proves nothing, because the
-     * volume may have been restored for a new cluster. */
-    if (!json_object_get(volume, "claim"))
+    if (!volume || !claim || strcmp(kube_text(object, "status.phase"), "Bound") != 0)
         return;
-    bool is_released = strcmp(kube_text(object, "status.phase"), "Released") == 0;
-    if (!is_released && (!claim || strcmp(kube_text(object, "status.phase"), "Bound") != 0))
-        return;
+    json_put_flag(p->bound, json_text(volume, "id"), true);
 
-    const char *name = is_released
-                           ? ""
-                           : grpc_text(p->call, "%s/%s", kube_text(claim, "metadata.namespace"),
-                                       kube_text(claim, "metadata.name"));
-    const char *options =
-        is_released
-            ? json_text(volume, "claim_options")
-            : grpc_text(p->call,
-                        "storage-class=%s,access-mode=%s,volume-mode=%s,secret=%s,schedule=%s",
-                        kube_text(claim, "spec.storageClassName"),
-                        json_text_at(kube_member(claim, "spec.accessModes"), 0),
-                        kube_text(claim, "spec.volumeMode"),
-                        kube_text(object, "spec.csi.nodeStageSecretRef.name"),
-                        follow_schedule(p, volume, claim));
+    struct choice choice = follow_schedule(p, volume, claim);
+    const char *name = grpc_text(p->call, "%s/%s", kube_text(claim, "metadata.namespace"),
+                                 kube_text(claim, "metadata.name"));
+    const char *options = grpc_text(
+        p->call, "storage-class=%s,access-mode=%s,volume-mode=%s,secret=%s,schedule=%s%s",
+        kube_text(claim, "spec.storageClassName"),
+        json_text_at(kube_member(claim, "spec.accessModes"), 0),
+        kube_text(claim, "spec.volumeMode"), kube_text(object, "spec.csi.nodeStageSecretRef.name"),
+        choice.schedule, choice.is_annotated ? ",annotated=on" : "");
 
     if (!json_text_is(volume, "claim", name) || !json_text_is(volume, "claim_options", options))
         patch(p->call, volume, json_pack("{ss ss}", "claim", name, "claim_options", options));
 }
 
+/* A missing PersistentVolume proves nothing, because the volume may have been restored for a new
+ * cluster. A released one may be left from before the volume got its present claim. */
+static void forget_released_claim(struct pass *p, json_t *object)
+{
+    json_t *volume = find_volume(p, object);
+    bool is_released = strcmp(kube_text(object, "status.phase"), "Released") == 0;
+    bool is_bound = json_object_get(p->bound, json_text(volume, "id"));
+    if (is_released && !is_bound && *json_text(volume, "claim"))
+        patch(p->call, volume, json_pack("{ss}", "claim", ""));
+}
+
 static void run_pass(struct grpc_call *call, void *unused)
 {
-    struct pass p = {.call = call};
+    struct pass p = {.call = call, .bound = controller_keep(call, json_object())};
     json_t *objects = list(call, "/api/v1/persistentvolumes"), *object;
     p.claims = index_by(call, list(call, "/api/v1/persistentvolumeclaims"), "metadata.uid");
     p.classes =
@@ -158,12 +186,11 @@ static void run_pass(struct grpc_call *call, void *unused)
         index_by(call, managers_ask(call, "GET", NULL, "/v1/volumes?poll=false").json, "id");
 
     size_t i;
-    json_array_foreach(objects, i, object) {
-        const char *name = kube_text(object, "metadata.name");
-        bool is_of_user = strcmp(kube_text(object, "spec.csi.driver"), CSI_DRIVER_NAME) == 0 &&
-                          strncmp(name, SHARE_VOLUME_PREFIX, strlen(SHARE_VOLUME_PREFIX)) != 0;
-        if (is_of_user && p.claims && p.classes)
-            update_volume(&p, object);
+    if (p.claims && p.classes) {
+        json_array_foreach(objects, i, object)
+            record_claim(&p, object);
+        json_array_foreach(objects, i, object)
+            forget_released_claim(&p, object);
     }
 
     const char *failure = grpc_message(call);
