@@ -255,6 +255,19 @@ def each_node_has_its_own_secret(rig):
     rig.require_listed("plain")
 
 
+def lost_key_is_replaced(rig):
+    """A node that has the claim keeps its secret, and a further node still gets one."""
+    old = dict(rig.contexts)
+    rig.k.expect("DELETE", f"/api/v1/namespaces/{NAMESPACE}/secrets/qbd-key")
+    rig.request("flannel")
+    for node in "flannel", "plain":
+        rig.publish(node)
+    require(rig.contexts["plain"] == old["plain"], "its mount would be locked out")
+    require(rig.contexts["flannel"] != old["flannel"], "the new key is the old one")
+    rig.require_listed("plain", "flannel")
+    rig.unpublish("flannel")
+
+
 def old_mount_keeps_the_share_open(rig):
     old = {"server": rig.address, "share": rig.share}
     rig.request("silent")
@@ -515,6 +528,7 @@ STEPS = [
     volume_is_ordinary,
     policy_admits_only_the_nodes_with_the_claim,
     each_node_has_its_own_secret,
+    lost_key_is_replaced,
     old_mount_keeps_the_share_open,
     long_list_is_read_whole,
     faulty_api_server_gives_no_list,

@@ -13,6 +13,7 @@
 
 #define CONTEXT "status.attachmentMetadata."
 #define KEY_PATH "/api/v1/namespaces/%s" SHARE_NAMESPACE_SUFFIX "/secrets/qbd-key"
+#define EMPTY_SECRET "{apiVersion: v1, kind: Secret, metadata: {name: qbd-key}}"
 #define KEY_BYTES 33u /* Its Base64 needs no padding. */
 
 const char *share_access_address(json_t *user)
@@ -26,11 +27,13 @@ bool share_access_lacks_secret(json_t *user)
     return kube_text(user, CONTEXT CSI_SHARE_OPEN_ADDRESS)[0];
 }
 
-/* Returns the chart's Secret, after it has stored a key in an empty one. The version keeps a second
- * controller from replacing that key. */
+/* Returns the Secret with the key. It creates an empty Secret first, and then adds the key, so that
+ * the version keeps a second controller from replacing it. */
 static json_t *load_key(struct kube *k, struct why *why)
 {
     json_auto_t *secret = kube_call(k, "GET", NULL, why, KEY_PATH, k->namespace);
+    if (!secret && k->status == KUBE_NOT_FOUND)
+        secret = kube_apply(k, EMPTY_SECRET, why, KEY_PATH, k->namespace);
     if (!secret || kube_text(secret, "data.key")[0])
         return json_incref(secret);
 

@@ -23,10 +23,11 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, patch, delete]
+  # It keeps a random key here, from which it derives the secret of each node and share.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [qbd-key]
-    verbs: [get, patch]
+    verbs: [get, create, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

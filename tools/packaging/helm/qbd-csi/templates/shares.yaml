@@ -14,15 +14,6 @@ metadata:
     # The servers and their policies stay while the chart is installed again.
     helm.sh/resource-policy: keep
 ---
-# The controller stores a random key here, from which it derives the secret of each node and share.
-apiVersion: v1
-kind: Secret
-metadata:
-  name: qbd-key
-  namespace: {{ $namespace }}
-  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
-  annotations: {helm.sh/resource-policy: keep}
----
 # A server whose own policy is missing admits nobody.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
