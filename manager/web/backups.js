@@ -23,6 +23,11 @@ function name(backup) {
         h("p.remark", backup.damage)]];
 }
 
+const CLAIM_COLUMNS = [
+    { title: "Namespace", kind: "text", sort: "claim_namespace", cell: (b) => b.claim_namespace },
+    { title: "Claim", kind: "text", sort: "claim_name", cell: (b) => b.claim_name },
+];
+
 const COLUMNS = [
     { title: "Backup", kind: "text long", sort: "name", cell: name },
     { title: "Data", kind: "number optional", sort: "data_bytes",
@@ -36,13 +41,16 @@ const COLUMNS = [
         ] },
 ];
 
+const COLUMNS_WITH_CLAIMS = [COLUMNS[0], ...CLAIM_COLUMNS, ...COLUMNS.slice(1)];
+
 /* The backups of several volumes at one instant share their id. */
 function backupTable(backups, { target, key_file: keyFile, volumes }) {
     const place = { target, key_file: keyFile || undefined };
     const counts = new Map();
     backups.forEach(({ id }) => counts.set(id, (counts.get(id) ?? 0) + 1));
     const rows = backups.map((b) => ({ ...b, place, sharesId: !!volumes || counts.get(b.id) > 1 }));
-    return list(COLUMNS, rows.reverse(), (b) => `${b.volume_id} ${b.id}`);
+    const columns = backups.some((b) => b.claim_name) ? COLUMNS_WITH_CLAIMS : COLUMNS;
+    return list(columns, rows.reverse(), (b) => `${b.volume_id} ${b.id}`);
 }
 
 /* The backups in a target. Reading them is slow and may cost money, so follow() reads them again

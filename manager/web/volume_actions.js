@@ -389,6 +389,8 @@ export function deleteVolume({ id, name, trash }) {
                 : h("p", "The trash keeps the volume and its snapshots for ",
                     `${format.settingTime(keep)}, or until a disk is nearly full. `,
                     "Then all its data is lost. Its backups are kept."),
+            !trash && volume.claim &&
+                notice("warning", `The volume belongs to the claim ${volume.claim} in Kubernetes.`),
             usersNotice(volume),
             clonesNotice(clones, "volume"),
         ],

@@ -25,6 +25,7 @@ function name(volume) {
         isHalfRolledBack(volume) && h("span.tag", "half rolled back"),
         volume.hidden && h("span.tag", "deleted, but still needed"),
         volume.erasure && h("span.tag", `erasure code ${volume.erasure}`),
+        volume.claim && h("span.tag", `claim ${volume.claim}`),
         volume.class && h("span.tag", volume.class), volume.job && h("span.tag", volume.job)];
 }
 

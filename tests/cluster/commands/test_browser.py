@@ -330,9 +330,15 @@ def test_backups_follow(t, c, b):
         f.write("a key of the backups, which is long enough")
     os.chmod(key, 0o600)
     c.create("logs", "1M")
+    c.tool("volume", "set", "logs", "claim", "shop/journal-0")
     options = "--keep", 1, "--keep-backups", 1, "--backup", target, "--key-file", key
     c.tool("schedule", "set", "logs", "--every", "5s", *options)
+    b.press("Volumes")
+    b.see("claim shop/journal-0", "tbody")
     open_volume(b, "logs")
+    b.press("Delete")
+    b.see("the claim shop/journal-0", "dialog")
+    b.press("Cancel")
     b.see(target, ".last-backup")
     b.press("Open target")
     require(b.value("key_file") == key, "the dialog lacks the key of the target")
@@ -343,6 +349,8 @@ def test_backups_follow(t, c, b):
 
     first = wait_until("a backup is listed", shown, 60, 0.1)[0].split(",")[0]
     wait_until("a newer one replaces it", lambda: shown() and first not in str(shown()), 60, 0.1)
+    for text in "Namespace", "shop", "journal-0":
+        b.see(text, "[aria-label='In the target']")
     c.tool("volume", "delete", "logs", "--now", "--yes")
     b.change("Verify", {}, "Verify")
     b.see("Verify all backups", "[aria-label=Jobs]")
