@@ -29,8 +29,8 @@ VALUES = {
 
 
 class Rig(Kubernetes):
-    def __init__(self, t):
-        super().__init__(t)
+    def __init__(self, t, builds=None):
+        super().__init__(t, builds)
         os.symlink(os.path.join(kube.HERE, "..", "..", "tools"), t.path("tools"))
         with open(t.path("test-values.json"), "w") as f:
             json.dump(VALUES, f)
@@ -98,6 +98,12 @@ class Rig(Kubernetes):
             return next((line for line in log.stdout.splitlines()[::-1] if text in line), None)
 
         return self.wait(f"the pod on {node.name} logs '{text}'", find)
+
+    def admit_again(self, node, component="storage"):
+        """Runs the command in the log of a wiped node. The token must not be an argument."""
+        line = self.wait_for_log(node, "admit it again with: ", component)
+        traced = self.sh(f"set -x; {line.partition('admit it again with: ')[2]}")
+        require("qbd1-" not in traced.stdout + traced.stderr, "the token is visible")
 
     def wait_healthy(self, nodes=None, gone=frozenset()):
         """`gone` has the UIDs of pods that must have been replaced."""

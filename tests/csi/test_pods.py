@@ -242,7 +242,9 @@ def drain_and_reboot(rig):
     (holder,) = rig.wait("a node has a hold", lambda: list(rig.pods("hold")))
     rig.wait("the hold runs", lambda: has_condition(rig.pods("hold")[holder], "Ready"))
     wait_for_budget(rig, 1, "may stop")
-    blocked = rig.sh(f"{drain.strip().replace(third.name, holder)} --timeout 3s", check=False)
+
+    # The drain evicts the guard. That returns at once only if the pod has seen the cordon.
+    blocked = rig.sh(f"{drain.strip().replace(third.name, holder)} --timeout 12s", check=False)
     require("disruption budget" in blocked.stderr, f"the drain is not blocked: {blocked}")
     rig.sh(uncordon.replace(third.name, holder))
     rig.qbd("volume delete single --now --yes")
@@ -325,9 +327,9 @@ def wiped_node(rig):
     shutil.rmtree(node.dir)
     node.boot()
 
-    line = rig.wait_for_log(node, "admit it again with: ")
+    rig.wait_for_log(node, "admit it again with: ")
     require(not os.listdir(f"{node.dir}/var/lib/qbd-data"), "it has formatted a disk by itself")
-    rig.sh(line.partition("admit it again with: ")[2])
+    rig.admit_again(node)
     rig.wait_for_log(node, "qbd rebuild DISK replaces it")
 
     rig.sh(replace(blocks("Return a wiped node")[0], "node-2", node.name).replace(" -it", ""))

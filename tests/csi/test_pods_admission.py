@@ -228,8 +228,7 @@ def wiped_client_node(rig):
     shutil.rmtree(client.dir)
     client.boot()
 
-    line = rig.wait_for_log(client, "admit it again with: ", "client")
-    rig.sh(line.partition("admit it again with: ")[2])
+    rig.admit_again(client, "client")
     rig.wait("the client pod is ready", lambda: rig.is_ready(client, "client"))
 
 
@@ -270,7 +269,7 @@ def foreign_data_is_refused(rig):
     move_directories(own, third.dir)
     shutil.rmtree(f"{third.dir}/var/lib/qbd")
     third.boot()
-    rig.sh(rig.wait_for_log(third, "admit it again with: ").partition("again with: ")[2])
+    rig.admit_again(third)
     rig.wait_healthy(rig.nodes[:3])
     require(len(rig.json("disk list")) == 3, "the node has formatted a new disk")
 

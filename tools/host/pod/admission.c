@@ -188,8 +188,8 @@ static bool is_own_disk(const struct admission *a)
     return strncmp(a->disk.name, prefix, strlen(prefix)) == 0;
 }
 
-/* The token is an argument, because containerd 1.6 breaks the standard input of kubectl exec. An
- * audit log may record it, but it works only once, and the pod uses it within a second. */
+/* The token travels on the standard input, because other processes and the audit log see arguments.
+ * `read` fails if no token arrives. */
 static int ask_for_administrator(const struct admission *a, struct why *why)
 {
     const struct pod *p = a->pod;
@@ -202,9 +202,9 @@ static int ask_for_administrator(const struct admission *a, struct why *why)
     return why_set(
         why,
         "the cluster already has the host %s, but this node has lost its keys. If the node was "
-        "wiped, admit it again with: kubectl --namespace %s exec %s -- sh -c "
-        "'echo $0 >" ADMINISTRATOR_TOKEN "' \"$(%s)\"",
-        a->host->name, p->kube.namespace, p->name, create.text);
+        "wiped, admit it again with: %s | kubectl --namespace %s exec -i %s -- sh -c "
+        "'umask 77; read t && echo $t >" ADMINISTRATOR_TOKEN "'",
+        a->host->name, create.text, p->kube.namespace, p->name);
 }
 
 /* Returns this node's entry in the Secret of its DaemonSet (pod_publish_tokens()), or NULL. */
