@@ -60,7 +60,7 @@ class Reports:
 
     def __init__(self):
         self.server = socket.create_server(("127.0.0.1", 0))
-        self.acknowledged, self.failures = {"node1": 0, "node2": 0}, []
+        self.acknowledged, self.failures = {}, []
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self):
@@ -92,6 +92,7 @@ class Rig(Kubernetes):
         self.nodes = [NetworkVm(t, self.storage, self.k, number, ports) for number in (1, 2)]
         self.first, self.second = self.nodes
         self.reports, self.enforces, self.share = Reports(), True, None
+        self.writers = []  # The nodes that have the claim.
 
     def kubectl(self, command):
         say(command.strip())
@@ -110,9 +111,19 @@ class Rig(Kubernetes):
 
         return super().wait(what, check, timeout)
 
+    def start_writer(self, node):
+        pod = pod_of(f"writer-{node.name}", WRITER)
+        pod["spec"] |= {"nodeName": node.name, "terminationGracePeriodSeconds": 1}
+        port = self.reports.server.getsockname()[1]
+        pod["spec"]["containers"][0]["command"] += [kube.USER_NETWORK_HOST, str(port)]
+
+        self.reports.acknowledged[node.name] = 0
+        self.writers.append(node)
+        self.k.create(pod)
+
     def wait_for_writes(self, when):
         done = self.reports.acknowledged
-        targets = {node.name: done[node.name] + 4 for node in self.nodes}
+        targets = {node.name: done[node.name] + 4 for node in self.writers}
         self.wait(
             f"the pods write {when}", lambda: all(done[n] >= targets[n] for n in targets), 600
         )
@@ -171,7 +182,7 @@ def nodes_start(rig):
         rig.wait_for_driver(node.name)
 
 
-def pods_share_a_claim(rig):
+def one_node_gets_the_claim(rig):
     rig.kubectl("kubectl cordon node1")
     wanted = claim()
     wanted["spec"]["accessModes"] = ["ReadWriteMany"]
@@ -180,15 +191,15 @@ def pods_share_a_claim(rig):
     name = rig.wait("the claim is bound", lambda: rig.k.get(CLAIM)["spec"].get("volumeName"))
     rig.share = rig.k.get(f"{VOLUMES}/{name}")["spec"]["csi"]["volumeHandle"]
 
-    for node in rig.nodes:
-        pod = pod_of(f"writer-{node.name}", WRITER)
-        pod["spec"] |= {"nodeName": node.name, "terminationGracePeriodSeconds": 1}
-        port = rig.reports.server.getsockname()[1]
-        pod["spec"]["containers"][0]["command"] += [kube.USER_NETWORK_HOST, str(port)]
-        rig.k.create(pod)
+    rig.start_writer(rig.second)
     rig.wait_for_server(rig.second)
+    rig.wait_for_writes("on one node")
+    rig.second.sh(f"echo password >{MOUNT}/secret")
+
+
+def pods_share_the_claim(rig):
+    rig.start_writer(rig.first)
     rig.wait_for_writes("to one claim")
-    rig.first.sh(f"echo password >{MOUNT}/secret")
     rig.require_locks()
 
     # The server records its clients on the volume, under the names that they have sent.
@@ -216,7 +227,11 @@ def server_is_fenced_while_it_serves(rig):
 
 
 def other_pods_cannot_read(rig):
-    """No policy is enforced. They can read once a mount of 0.4 opens the share, so they work."""
+    """Only the second node has the claim, and no policy is enforced.
+
+    Both pods can read once a mount of 0.4 opens the share, which shows that their client works.
+    """
+    rig.first.sh("! grep nfs4 /proc/mounts")
     rig.enforces = False
     rig.wait("no policy is enforced", lambda: True)
     server = rig.k.get(rig.server_pod())["status"]["podIP"]
@@ -316,6 +331,7 @@ def server_starts_on_the_other_node(rig):
 def node_of_the_server_is_lost(rig):
     rig.kubectl("kubectl uncordon node1; kubectl cordon node2")
     rig.nodes.remove(rig.second)
+    rig.writers.remove(rig.second)
     rig.second.end()
     rig.mark_unreachable(rig.second)
 
@@ -344,8 +360,9 @@ def claim_is_deleted(rig):
 
 STEPS = [
     nodes_start,
-    pods_share_a_claim,
+    one_node_gets_the_claim,
     other_pods_cannot_read,
+    pods_share_the_claim,
     server_is_fenced_while_it_serves,
     claim_grows,
     plugin_works_without_the_server,
