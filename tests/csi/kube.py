@@ -109,7 +109,7 @@ class ControlPlane:
     def _write_credentials(self):
         run(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=test "
-            f"-addext subjectAltName=IP:127.0.0.1,IP:{self.address}".split()
+            f"-addext subjectAltName=IP:127.0.0.1,IP:192.0.2.1,IP:{self.address}".split()
             + ["-keyout", self.key, "-out", self.cert]
         )
         with open(f"{self.dir}/tokens.csv", "w") as f:
@@ -161,7 +161,7 @@ class ControlPlane:
             f"--service-account-key-file={self.cert}",
             f"--service-account-signing-key-file={self.key}",
             "--service-cluster-ip-range=10.96.0.0/24",
-            # It refuses to advertise a loopback address. No client uses this one.
+            # It refuses to advertise a loopback address.
             "--advertise-address=192.0.2.1",
             "--endpoint-reconciler-type=none",
             "--allow-privileged",

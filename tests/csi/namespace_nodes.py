@@ -20,19 +20,19 @@ import kube
 import kubelet_vm
 from hosts import ip, plug_in
 from machine import create_network
-from node_vm import DRIVER_PROGRAMS, install, install_busybox, write
+from node_vm import FILE_SYSTEM_PROGRAMS, install, install_busybox, write
 from qbdtest import BIN, SKIPPED, require, run, say, wait_until
 
 PROGRAMS = ["helm", "kubectl", "kube-controller-manager", "kube-scheduler", "kubelet", "socat"]
 CONTROLLERS = """daemonset deployment replicaset statefulset disruption garbagecollector namespace
     serviceaccount root-ca-cert-publisher podgc attachdetach persistentvolume-binder pvc-protection
-    pv-protection""".split()
+    pv-protection endpointslice""".split()
 # The address of the service "kubernetes". No kube-proxy runs, so the switch has it.
 API_ADDRESS = "10.96.0.1"
 N_NODES_MAX = 5
 IMAGE, NEXT_IMAGE, IDLE_IMAGE = "localhost/qbd:first", "localhost/qbd:next", "localhost/idle:test"
 SIDECARS = "provisioner attacher resizer snapshotter healthMonitor".split()
-QBD_PROGRAMS = [os.path.join(BIN, f"qbd-{name}") for name in ("manager", "nbdserver", "replica")]
+QBD_PROGRAMS = "qbd qbd-csi qbd-manager qbd-nbdserver qbd-replica".split()
 ACCOUNTS = {
     "etc/passwd": "root:x:0:0::/:\nqbd:x:7400:7400::/:\nqbd-manager:x:7401:7401::/:\n",
     "etc/group": "root:x:0:\nqbd:x:7400:\nqbd-manager:x:7401:\nqbd-clients:x:7402:qbd\n",
@@ -90,10 +90,10 @@ def prepare():
     create_network()
 
 
-def install_qbd(root):
-    """The files of a small image. It has the programs of this build, and busybox for the rest."""
+def install_qbd(root, build=BIN):
+    """The files of a small image. It has the programs of a build, and busybox for the rest."""
     install_busybox(root)
-    install(root, DRIVER_PROGRAMS + QBD_PROGRAMS)
+    install(root, [f"{build}/{name}" for name in QBD_PROGRAMS] + FILE_SYSTEM_PROGRAMS)
     for path, text in ACCOUNTS.items():
         write(root, path, text)
     os.symlink("/bin/busybox", f"{root}/usr/bin/env")
@@ -101,17 +101,17 @@ def install_qbd(root):
     os.symlink("../run", f"{root}/var/run")
 
 
-def write_images(t):
+def write_images(t, builds):
     """The idle image ignores its arguments, so it also stands in for the sidecars."""
-    install_qbd(t.path("qbd-image"))
     install_busybox(t.path("idle-image"))
+    images = [("idle-image", [IDLE_IMAGE], kubelet_vm.PAUSE)]
+    for i, (build, tags) in enumerate(builds.items()):
+        install_qbd(t.path(f"qbd-image-{i}"), build)
+        images.append((f"qbd-image-{i}", tags, []))
 
     manifest = []
     with tarfile.open(t.path("images.tar"), "w") as archive:
-        for name, tags, entry_point in (
-            ("qbd-image", [IMAGE, NEXT_IMAGE], []),
-            ("idle-image", [IDLE_IMAGE], kubelet_vm.PAUSE),
-        ):
+        for name, tags, entry_point in images:
             layer = shutil.make_archive(t.path(name), "tar", t.path(name))
             digest = run(["sha256sum", layer]).stdout.split()[0]
             config = {
@@ -135,6 +135,8 @@ class SecureControlPlane(kube.ControlPlane):
         "--enable-admission-plugins=NodeRestriction",
         "--disable-admission-plugins=TaintNodesByCondition",
         "--kubelet-preferred-address-types=InternalIP",
+        "--feature-gates=MutatingAdmissionPolicy=true",
+        "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
     ]
 
     def __init__(self, t):
@@ -245,9 +247,12 @@ def has_condition(obj, kind):
 
 
 class Kubernetes:
-    """Use it in a `with` statement. `nodes` has the nodes in the order of their numbers."""
+    """Use it in a `with` statement. `nodes` has the nodes in the order of their numbers.
 
-    def __init__(self, t):
+    `builds` maps directories with programs of qbd to the names of their images.
+    """
+
+    def __init__(self, t, builds=None):
         ip("address add 192.0.2.1/24 dev switch")
         ip(f"address add {API_ADDRESS}/32 dev switch")
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
@@ -255,7 +260,7 @@ class Kubernetes:
         self.test, self.nodes = t, []
         self.k = SecureControlPlane(t)
         self.k.start_controllers(*CONTROLLERS)
-        self.images = write_images(t)
+        self.images = write_images(t, builds or {BIN: [IMAGE, NEXT_IMAGE]})
 
     def __enter__(self):
         return self

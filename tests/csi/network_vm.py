@@ -26,15 +26,45 @@ CNI = """
 [plugins."io.containerd.grpc.v1.cri".cni]
   bin_dir = "/opt/cni/bin"
 """
-START = """
+START_LINK = """
 ip address add 192.0.2.{own}/24 dev eth1
 ip link set eth1 up
 ip route add 10.244.{other}.0/24 via 192.0.2.{other}
+"""
+START_PROXY = """
 echo 1 >/proc/sys/net/ipv4/ip_forward
-{kubelet}
 kube-proxy --kubeconfig /etc/kubernetes/kubeconfig --proxy-mode nftables \
     --cluster-cidr 10.244.0.0/16 --conntrack-max-per-core 0 >/var/log/kube-proxy.log 2>&1 &
 """
+
+
+def add_network(root, number):
+    """Gives the pods of a guest addresses of their own."""
+    plugins = f"{kube.unpack('containernetworking-plugins')}/usr/lib/cni"
+    for name in "loopback", "ptp", "host-local":
+        copy_file(root, f"{plugins}/{name}", f"opt/cni/bin/{name}")
+    ipam = {"type": "host-local", "subnet": f"10.244.{number}.0/24"}
+    ipam["routes"] = [{"dst": "0.0.0.0/0"}]
+    network = kubelet_vm.NETWORK | {"plugins": [{"type": "ptp", "ipam": ipam}]}
+    write(root, "etc/cni/net.d/none.conflist", json.dumps(network))
+    write(root, "etc/containerd/config.toml", kubelet_vm.CONTAINERD + CNI)
+
+
+def server_system():
+    return deb.bootstrap(f"{deb.BUILD}/tests/csi/nfs-root", deb.SUITE, "extract", PACKAGES)
+
+
+def add_server(image):
+    """Adds the NFS server to the files of an image."""
+    own = f"{image}.own"
+    os.rename(image, own)
+    run(["cp", "-a", server_system(), image], 600)
+    run(["rm", "-r", *(f"{image}/{name}" for name in ("dev", "usr/share", "var"))])
+
+    # A copy through one of the system's absolute links would overwrite a file of this host.
+    run(["cp", "-a", "--remove-destination", f"{own}/.", image], 600)
+    shutil.rmtree(own)
+    os.symlink("../proc/self/mounts", f"{image}/etc/mtab")
 
 
 class NetworkVm(kubelet_vm.KubeletVm):
@@ -52,35 +82,15 @@ class NetworkVm(kubelet_vm.KubeletVm):
         link = f"udp=127.0.0.1:{ports[2 - number]},localaddr=127.0.0.1:{ports[number - 1]}"
         self.devices += ["-netdev", f"socket,id=link,{link}", "-device"]
         self.devices += [f"virtio-net-pci,netdev=link,mac=52:54:00:00:01:0{number},romfile="]
-        self._add_network()
-        self._add_server()
+        add_network(self.root, number)
+        add_server(f"{self.root}/images/driver")
         install(f"{self.root}/images/busybox", ["flock"])
-
-    def _add_network(self):
-        plugins = f"{kube.unpack('containernetworking-plugins')}/usr/lib/cni"
-        for name in "loopback", "ptp", "host-local":
-            copy_file(self.root, f"{plugins}/{name}", f"opt/cni/bin/{name}")
-        ipam = {"type": "host-local", "subnet": f"10.244.{self.number}.0/24"}
-        ipam["routes"] = [{"dst": "0.0.0.0/0"}]
-        network = kubelet_vm.NETWORK | {"plugins": [{"type": "ptp", "ipam": ipam}]}
-        write(self.root, "etc/cni/net.d/none.conflist", json.dumps(network))
-        write(self.root, "etc/containerd/config.toml", kubelet_vm.CONTAINERD + CNI)
-
-    def _add_server(self):
-        system = deb.bootstrap(f"{deb.BUILD}/tests/csi/nfs-root", deb.SUITE, "extract", PACKAGES)
-        image, own = f"{self.root}/images/driver", f"{self.root}/images/own"
-        os.rename(image, own)
-        run(["cp", "-a", system, image], 600)
-        run(["rm", "-r", *(f"{image}/{name}" for name in ("dev", "usr/share", "var"))])
-        # A copy through one of the system's absolute links would overwrite a file of this host.
-        run(["cp", "-a", "--remove-destination", f"{own}/.", image], 600)
-        shutil.rmtree(own)
-        os.symlink("../proc/self/mounts", f"{image}/etc/mtab")
 
     def start(self):
         self.boot()
         kubelet = kubelet_vm.START.replace("10.0.2.15", f"192.0.2.{self.number}")
-        self.sh(START.format(own=self.number, other=3 - self.number, kubelet=kubelet), timeout=480)
+        link = START_LINK.format(own=self.number, other=3 - self.number)
+        self.sh(link + kubelet + START_PROXY, timeout=480)
 
     def enforce(self, policies, pods):
         """Filters the connections to the pods of one namespace. The pods' own node is exempt."""

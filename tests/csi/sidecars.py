@@ -43,6 +43,8 @@ class Sidecars:
 
     def step(self):
         """Does the work that is due now."""
+        # In this order, the volume of each attachment is known.
+        attachments = self.k.get(ATTACHMENTS)["items"]
         volumes = {v["metadata"]["name"]: v for v in self.k.get(VOLUMES)["items"]}
         for claim in self.k.get(self.claims)["items"]:
             name = f"pvc-{claim['metadata']['uid']}"
@@ -53,7 +55,6 @@ class Sidecars:
                     self.expand(claim, volumes[name], wanted)
             elif annotations.get("volume.kubernetes.io/storage-provisioner") == DRIVER_NAME:
                 self.provision(claim, name, wanted)
-        attachments = self.k.get(ATTACHMENTS)["items"]
         for attachment in attachments:
             volume = volumes[attachment["spec"]["source"]["persistentVolumeName"]]
             if "deletionTimestamp" in attachment["metadata"]:

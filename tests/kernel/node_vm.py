@@ -21,12 +21,9 @@ from qbdtest import BIN, QBD, SCALE, Failure, require, run, say, wait_until  # n
 from vm import VM, Kernel, free_port, initramfs, skip_without  # noqa: E402
 
 HOST_PROGRAMS = [QBD, os.path.join(BIN, "qbd-nbdserver")]
+FILE_SYSTEM_PROGRAMS = ["mkfs.ext4", "e2fsck", "mkfs.xfs"]
 # The node plugin and the programs that it runs.
-DRIVER_PROGRAMS = [
-    QBD,
-    os.path.join(BIN, "qbd-csi"),
-    *"mkfs.ext4 e2fsck mkfs.xfs".split(),
-]
+DRIVER_PROGRAMS = [QBD, os.path.join(BIN, "qbd-csi"), *FILE_SYSTEM_PROGRAMS]
 # Shell commands that print the process IDs of the device service, and of its closers.
 SERVICE, CLOSERS = (
     f"for p in $(pidof qbd); do grep -qx {name} /proc/$p/comm && "
@@ -66,7 +63,7 @@ def install(root, programs):
         source = shutil.which(program)
         folder = "usr/sbin" if os.path.dirname(source).endswith("sbin") else "usr/bin"
         to = copy(root, source, f"{folder}/{os.path.basename(program)}")
-        if source.startswith(BIN):
+        if source.startswith(BIN) or os.path.basename(source).startswith("qbd"):
             run(["strip", to])
         install_libraries(root, source)
     if "mkfs.ext4" in programs:
