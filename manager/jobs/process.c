@@ -14,6 +14,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/daemon/node_dir.h"
 #include "base/io/error.h"
 #include "base/process/child.h"
 #include "base/util/must.h"
@@ -167,9 +168,15 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
 {
     if (launcher_target_is_s3(l->target) &&
         (!has_variable("AWS_ACCESS_KEY_ID") || !has_variable("AWS_SECRET_ACCESS_KEY"))) {
-        why_set(why, "the manager has no credentials for S3; put AWS_ACCESS_KEY_ID and "
-                     "AWS_SECRET_ACCESS_KEY into /etc/qbd/backup.env on the host of each manager, "
-                     "and restart the managers");
+        const char *place =
+            node_runs_in_pod()
+                ? "the Secret of the chart's value backup.credentialsSecret, and restart the "
+                  "storage pods"
+                : "/etc/qbd/backup.env on the host of each manager, and restart the managers";
+        why_set(why,
+                "the manager has no credentials for S3; put AWS_ACCESS_KEY_ID and "
+                "AWS_SECRET_ACCESS_KEY into %s",
+                place);
         return NULL;
     }
 

@@ -131,6 +131,10 @@ def old_cluster(rig):
     before = {b["id"] for b in listed}
     rig.wait("each backup names its claim", is_backed_up)
 
+    # The advice for a host, to edit a file in /etc, cannot be followed in a pod.
+    rig.sh("kubectl -n qbd delete secret qbd-backup; kubectl -n qbd rollout restart ds qbd-storage")
+    rig.wait("the status names the Secret", lambda: "credentialsSecret" in str(rig.json("status")))
+
 
 def new_cluster(rig):
     rig.sh(*blocks("Restore all claims"))
