@@ -200,7 +200,7 @@ set(rows
   "csi/pods_admission           nightly  -        -     300"
   "csi/pods_backups             nightly  -        -     400"
   "csi/pods_devices             release  -        -     900"
-  "csi/pods_upgrade             release  -        -     900"
+  "csi/pods_upgrade             release  -        -     600"
   "csi/two_nodes                release  -        -     1300"
   "csi/shared_files             release  -        -     1400"
   "csi/shares                   nightly  -        -     150"
