@@ -31,6 +31,7 @@ from vm import free_port
 MORE_CONTROLLERS = [*shares.CONTROLLERS, "endpointslice", "taint-eviction-controller", "podgc"]
 SIZE_MIB, NEW_SIZE_MIB = 300, 600
 MOUNT = "$(awk '/pods.* nfs4 / { print $2; exit }' /proc/mounts)"
+EXPORT = "$(awk '/^.dev.nbd.*pods/ { print $2; exit }' /proc/mounts)"
 DEVICE = "$(awk '/^.dev.nbd.*pods/ { print $1; exit }' /proc/mounts)"
 
 WRITER = """
@@ -202,8 +203,10 @@ def pods_share_the_claim(rig):
     rig.wait_for_writes("to one claim")
     rig.require_locks()
 
-    # The server records its clients on the volume, under the names that they have sent.
-    records = rig.first.sh(f"find {MOUNT}/.qbd-nfs; cat /proc/self/mountstats").stdout
+    # The server records its clients on the volume, under the names that they have sent. Its
+    # own cache does not notice that, so they are read on its node.
+    records = rig.second.sh(f"find {EXPORT}/.qbd-nfs").stdout
+    records += rig.first.sh("cat /proc/self/mountstats").stdout
     records += rig.second.sh("cat /var/log/pods/qbd-nfs*/nfs/0.log; dmesg").stdout
     for node in rig.nodes:
         identity, secret = rig.context(node)["machineName"].rsplit("-", 1)
