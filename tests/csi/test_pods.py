@@ -65,6 +65,28 @@ def installation(rig):
     rig.start_writer(rig.nodes[0])
 
 
+def large_reads_share_memory(rig):
+    """Nothing in a pod may keep the front end from mapping the memory of its replica."""
+    reads = [f"--cmd=read {i}M 1M" for i in range(64)]
+    rig.qbd("volume create large 64M --clients all")
+    rig.on(rig.nodes[0], "qbd attach large --socket")
+    uri = rig.socket_uri(rig.nodes[0]).replace("db.sock", "large.sock")
+    run(["qemu-io", "--format=raw", "--cmd=write 0 64M", *reads, uri])
+
+    def are_shared():
+        rows = [line.split() for line in rig.qbd("metrics").stdout.splitlines()]
+        n_shared, n_large = (
+            sum(int(row[-1]) for row in rows if row and row[0].startswith(f"qbd_replica_{name}"))
+            for name in ("shared_reads_total", "large_local_reads_total")
+        )
+        say(f"{n_shared} of {n_large} large local reads were shared")
+        return n_shared > 0.9 * n_large > 0
+
+    rig.wait("the reads are shared", are_shared, 30)
+    rig.on(rig.nodes[0], "qbd detach large")
+    rig.qbd("volume delete large --now --yes")
+
+
 def web_page(rig):
     def get_page():
         context = ssl.create_default_context()
@@ -378,6 +400,7 @@ def deleted_namespace(rig):
 
 STEPS = [
     installation,
+    large_reads_share_memory,
     web_page,
     dead_daemon,
     upgrade,
