@@ -33,21 +33,20 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* Returns the payload's size in bytes, which covers the blocks that are not in the zero map.
- * Returns UINT32_MAX if the map marks a block outside the range, or a block whose CRC is not that
- * of zeroes. */
-static uint32_t data_payload_bytes(const uint64_t zero[WIRE_ZERO_WORDS], const uint32_t *crc,
-                                   uint32_t nblocks)
+/* Returns the payload's size in bytes. A frame has the blocks that are not in the zero map, and a
+ * shared buffer has all blocks. Returns UINT32_MAX if the map marks a block outside the range, or a
+ * block whose CRC is not that of zeroes. */
+static uint32_t data_payload_bytes(const struct msg *m)
 {
-    uint32_t n = nblocks;
+    uint32_t nblocks = m->u.data.nblocks, n = nblocks;
     for (uint32_t w = 0; w < WIRE_ZERO_WORDS; w++) {
-        for (uint64_t left = zero[w]; left; left &= left - 1, n--) {
+        for (uint64_t left = m->u.data.zero[w]; left; left &= left - 1, n--) {
             uint32_t i = w * 64 + (uint32_t)__builtin_ctzll(left);
-            if (i >= nblocks || crc[i] != CRC32C_ZERO_BLOCK)
+            if (i >= nblocks || m->u.data.crc[i] != CRC32C_ZERO_BLOCK)
                 return UINT32_MAX;
         }
     }
-    return n * BLOCK_SIZE;
+    return (m->u.data.shared_slot ? nblocks : n) * BLOCK_SIZE;
 }
 
 /* This bit of wire_data.status announces the newest_birth of a DATA_OK. */
@@ -66,7 +65,7 @@ size_t wire_encode_data(const struct msg *m, uint8_t *to)
     memcpy(w->zero, m->u.data.zero, sizeof w->zero);
     if (m->u.data.never)
         memcpy(w->never, m->u.data.never, sizeof w->never);
-    assert(data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) == m->u.data.payload_len);
+    assert(data_payload_bytes(m) == m->u.data.payload_len);
     size_t len = sizeof *w + wire_put(w + 1, m->u.data.crc, w->nblocks * sizeof(uint32_t));
 
     w->status |= (uint32_t)m->u.data.shared_slot << DATA_SLOT_SHIFT;
@@ -119,7 +118,7 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
         return b->payload_len == 0 && memcmp(w->zero, no_zero, sizeof no_zero) == 0
                    ? NULL
                    : "a DATA with unexpected content for its status";
-    if (data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) != m->u.data.payload_len)
+    if (data_payload_bytes(m) != m->u.data.payload_len)
         return "a DATA whose payload length does not match its zero map";
     return NULL;
 }

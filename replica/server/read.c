@@ -122,8 +122,8 @@ static bool is_large_and_local(const struct connection *s, const struct pending_
 }
 
 /* Hands the read's buffer to the front end. Returns its shared_slot, or 0 if the blocks must go
- * through the socket. A shared buffer has all blocks, so its zeroes become data. That would hide
- * the blocks that a clone has never written. */
+ * through the socket. A shared buffer has all blocks, but the zero map must still name the holes:
+ * the front end compares it with that of another member before it combines two fragments. */
 static uint16_t share_buffer(struct connection *s, struct pending_read *p)
 {
     struct store_read *r = &p->read;
@@ -132,12 +132,11 @@ static uint16_t share_buffer(struct connection *s, struct pending_read *p)
         return 0;
 
     s->replica->stats.large_local_reads++;
-    if (!r->into || bits_any(r->never, ENTRY_MAX_BLOCKS))
+    if (!r->into)
         return 0;
 
     bits_for_each(i, r->zero, ENTRY_MAX_BLOCKS)
         memset(r->buf->data + (size_t)i * BLOCK_SIZE, 0, BLOCK_SIZE);
-    memset(r->zero, 0, sizeof r->zero);
 
     uint16_t slot = wire_peer_share(&s->caller.connection->peer, r->buf);
     s->replica->stats.shared_reads += slot != 0;

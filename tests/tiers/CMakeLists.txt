@@ -46,6 +46,7 @@ set(rows
   "sim/fresh*                   nightly  nightly  -     300"
   "sim/load                     full     nightly  -     10"
   "sim/shared_buffers           full     nightly  -     10"
+  "sim/shared_coded             full     nightly  -     2"
   "sim/load_*                   nightly  -        -     60"
   "sim/beyond                   full     nightly  -     30"
   "sim/chained*                 nightly  nightly  -     30"

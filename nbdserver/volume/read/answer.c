@@ -71,6 +71,10 @@ struct buf *answer_expand(struct arena *arena, const struct msg *m, struct buf *
     if (packed == 0)
         return NULL;
 
+    /* A shared buffer has its zeroes already. */
+    if (m->u.data.shared_slot)
+        return buf_ref(payload);
+
     /* The payload is expanded in place if it has room and no other user. */
     struct buf *to = payload;
     if (payload->cap < n * BLOCK_SIZE || payload->refs > 1)

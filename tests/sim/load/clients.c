@@ -52,10 +52,15 @@ static void forge_checksum(uint8_t *block)
 static void send_trim(struct lane *lane, uint32_t first, uint32_t n)
 {
     struct load *l = lane->volume->load;
-    uint32_t skipped = load_draw(l, 0, n - 1);
+
+    /* A coded volume trims only whole stripes. */
+    uint32_t unit = l->is_coded ? STRIPE_BLOCKS : 1;
+    uint32_t skipped = load_draw(l, 0, n / unit - 1) * unit;
+    uint32_t trimmed = load_draw(l, 1, (n - skipped) / unit) * unit;
+
     lane->io = (struct nbd_io){.type = NBD_CMD_TRIM,
                                .offset = (uint64_t)(first + skipped) * BLOCK_SIZE,
-                               .length = load_draw(l, 1, n - skipped) * BLOCK_SIZE};
+                               .length = trimmed * BLOCK_SIZE};
     lane->sent_ns = sim_now(l->world);
     nbd_client_submit(&lane->volume->nbd, &lane->io);
 }

@@ -208,6 +208,7 @@ void load_play_slow_link(struct load *l);
 void load_play_local(struct load *l);
 void load_play_local_hang(struct load *l);
 void load_play_shared(struct load *l);
+void load_play_shared_coded(struct load *l);
 void load_play_coded_slow(struct load *l);
 void load_play_coded_hang(struct load *l);
 void load_play_rebuild(struct load *l);

@@ -33,6 +33,7 @@ static const struct scene_entry {
     {"local", load_play_local},
     {"local-hang", load_play_local_hang},
     {"shared", load_play_shared},
+    {"shared-coded", load_play_shared_coded},
     {"coded-slow", load_play_coded_slow},
     {"coded-hang", load_play_coded_hang},
     {"rebuild", load_play_rebuild},

@@ -12,6 +12,7 @@
 #define STALL_NS (12 * NS_PER_S)
 #define BUSY_NS (30 * NS_PER_MS)
 #define SHARED_MIN_PERCENT 90u
+#define PIECE_BYTES (256 * KIB)
 
 static struct sim_disk *local_extent(struct load *l)
 {
@@ -135,4 +136,45 @@ void load_play_shared(struct load *l)
         play_round(l);
     if (!l->result->failed)
         expect_shared(l, "after the faults");
+}
+
+/* ---- a coded volume ---- */
+
+static uint64_t count_replica_reads(const struct load *l)
+{
+    uint64_t n = 0;
+    for (unsigned i = 0; i < ERASURE_MEMBERS; i++)
+        n += l->disk[i].shards.replica[0]->stats.reads;
+    return n;
+}
+
+/* One fragment of each read comes in a shared buffer, and the other one through a socket. If the
+ * two described their holes differently, the front end would take them for damaged. */
+void load_play_shared_coded(struct load *l)
+{
+    struct load_pattern pattern = {PIECE_BYTES, 1, .places = 32, .once = true};
+    sim_config(l->world)->drive = sim_drive_draw(l->world, SIM_NVME);
+    l->is_coded = true;
+    load_start_beside_disk(l);
+    load_connect_from(load_add_volume(l, 0, DISKS(0, 1, 2)));
+
+    load_run_pattern(l->volume, pattern);
+    load_drain(l);
+    pattern.trim_percent = 100;
+    load_run_pattern(l->volume, pattern);
+    load_drain(l);
+    load_settle(l);
+
+    uint64_t before = count_replica_reads(l);
+    pattern.trim_percent = 0;
+    pattern.read_percent = 100;
+    load_run_pattern(l->volume, pattern);
+    load_drain(l);
+
+    /* A read needs two answers. A few reads may also be hedged. */
+    unsigned n_asked = (unsigned)(count_replica_reads(l) - before);
+    unsigned n_shared = (unsigned)l->disk[0].shards.replica[0]->stats.shared_reads;
+    bool is_right = n_asked <= 5 * pattern.places / 2 && n_shared >= pattern.places / 2;
+    (is_right ? load_print : load_fail)(l, "%u reads with holes need %u answers, and %u are shared",
+                                        pattern.places, n_asked, n_shared);
 }
