@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The token with which a host joins a cluster (docs/guide/security.md#tokens). */
+/* The token with which a host joins a cluster (docs/guide/security.md#create-tokens). */
 #ifndef QBD_BASE_API_JOIN_TOKEN_H
 #define QBD_BASE_API_JOIN_TOKEN_H
 

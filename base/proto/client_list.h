@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Who may use a volume: its list of clients (docs/guide/security.md), and the tokens of its
+/* Who may use a volume: its list of clients (docs/reference/trust.md), and the tokens of its
  * attached hosts (docs/internals/fencing.md). Both are stored in the label's field `clients`.
  *
  * Commas separate the elements of the list:

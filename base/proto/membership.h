@@ -381,7 +381,7 @@ struct membership {
     uint64_t slot; /* the entry's slot; 0 for the group's initial membership */
     uint8_t n_voters;
     uint8_t n_learners;
-    uint64_t size_blocks : 48; /* 0 means the size at creation (docs/guide/resize.md) */
+    uint64_t size_blocks : 48; /* 0 means the size at creation (docs/guide/volumes.md) */
     struct uuid voter[MEMBERS_MAX];
     struct uuid learner[MEMBERS_MAX];
     struct label label;

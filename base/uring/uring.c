@@ -462,7 +462,7 @@ static const char *why_no_ring(int err)
         return why_forbidden();
     case -EACCES:
         return "io_uring is denied by a security module such as SELinux: `ausearch -m avc -ts "
-               "recent` shows the denial, and docs/guide/other-systems.md#selinux says how to "
+               "recent` shows the denial, and docs/reference/systems.md#selinux says how to "
                "allow it";
     case -ENOMEM:
         return "io_uring has no memory for its rings: raise the memlock limit (ulimit -l, "

@@ -129,6 +129,8 @@ To mount it at boot too, add this line to _/etc/fstab_:
 /dev/qbd/db /srv ext4 _netdev,nofail,x-systemd.device-timeout=0 0 2
 ```
 
+The time limit 0 means the same as *infinity*.
+
 Encrypt a new volume:
 
 ```

@@ -9,7 +9,7 @@ needs three hosts with disks to replicate its volumes. Each of these *storage ho
 end, and a replica for each disk. The first three also run a manager.
 
 The third host can be a small machine that joins with *--witness*. Its disks, including later ones,
-take only the catalog and the witnesses of volumes with two replicas. See _guide/witness.md_.
+take only the catalog and the witnesses of volumes with two replicas. See _guide/deploy.md_.
 
 A host that joins without a drive is a *client host*. It can attach volumes and see the status,
 but it cannot change the cluster.
@@ -19,10 +19,11 @@ after all addresses have changed. *recover-manager* creates a manager and a cert
 after the hosts of all managers are lost.
 
 *start* mounts the drives of its host, and replaces the mount of a drive that has vanished or
-failed. It warns of each drive that does not work, and still exits with 0. See _guide/drives.md_.
+failed. It warns of each drive that does not work, and still exits with 0. See
+_guide/maintenance.md_.
 
 A storage host that boots serves once half of the storage hosts answer it. If most hosts are lost,
-run *start --minority* on each of the others. See _guide/rescue.md_.
+run *start --minority* on each of the others. See _guide/recovery.md_.
 
 *run* is for a container, in which it replaces *start* and *stop*. It restarts dead daemons, and
 copies their logs to its output. On SIGTERM, it waits for the host's turn to stop. After two minutes

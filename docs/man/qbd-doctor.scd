@@ -18,7 +18,7 @@ from a daemon that hangs.
 
 With *--json*, the output is an object with _health_ and _checks_. Each element of _checks_ has
 _check_, _subject_, _level_, _message_ and _advice_. A level is *ok*, *warning* or *error*, and
-_health_ is the worst level. The page _guide/troubleshooting.md_ of the documentation lists the
+_health_ is the worst level. The page _reference/events.md_ of the documentation lists the
 checks.
 
 # EXIT STATUS

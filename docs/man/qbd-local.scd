@@ -9,6 +9,11 @@ until you restart it. To delete the cluster, stop it and remove its directory.
 The daemons use TCP and TLS on a random loopback address, so the interface lo must be up. A start
 replaces the ports that other programs have taken, except a port that *--listen* has named.
 
+The cluster works only at the path where it was created. The disk replica-N has the host name
+host-N, so that one machine can hold all copies of a volume. The front ends and the managers have
+the host name local, and *qbd attach* always uses nbdserver-1. NBD clients and browsers need TLS
+only if the first start has *--tls*.
+
 # COMMANDS
 
 *start*

@@ -1,7 +1,7 @@
 # DESCRIPTION
 
 *First try to bring back every disk that is still readable,* because a restored majority loses no
-data. If a majority works, use *qbd-rebuild*(8) instead. Read the page _guide/disaster-recovery.md_
+data. If a majority works, use *qbd-rebuild*(8) instead. Read the page _guide/recovery.md_
 of the documentation before you go on.
 
 Start all disks that have survived, so that the command can compare their logs. Stop the

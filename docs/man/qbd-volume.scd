@@ -5,18 +5,18 @@ majority of them works. A volume is thin: it reads as zeroes at first, and takes
 blocks that were written.
 
 A volume with two replicas also has a *witness* on a third host. It votes, and stores the new writes
-while a replica is away. Writes fail if it becomes full. See _guide/witness.md_.
+while a replica is away. Writes fail if it becomes full. See _reference/layouts.md_.
 
 With *--erasure 2+1*, a volume takes 1.5 times its data on three hosts, and survives the loss of one
 disk. Its size is rounded up to a multiple of 8K. A clone inherits the code unless *--replicas* is
-given. To convert a volume, clone it and flatten the clone. See _guide/erasure.md_.
+given. To convert a volume, clone it and flatten the clone. See _reference/layouts.md_.
 
 A volume stays on the disks of one class, by default that of the setting *default-class*. *set NAME
 class* moves it if it fits. With *heal-on-any-class on*, a lost replica may use another class until
 its own has room again. See _guide/volumes.md_.
 
 When one storage host has used a volume for the time of the setting *heal-after*, the manager moves
-one replica to that host. *set NAME locality off* prevents that. See _guide/locality.md_.
+one replica to that host. *set NAME locality off* prevents that. See _reference/layouts.md_.
 
 The sector size is chosen by *create*. *set* can correct it while the volume has no attachment, no
 client and no mirror. That converts no data, so the size must be the one for which the file system
@@ -28,6 +28,15 @@ whole. That needs format level 3, and so does a clone without @NAME.
 
 *delete*, *rollback* and *resize --shrink* destroy data, and ask for confirmation. Until the setting
 *keep-trash* runs out or a disk needs the space, *undelete* undoes a deletion without *--now*.
+
+*import* refuses a source that is mounted, held by another device or open for writing, and one in
+which *qemu-img check* finds errors. It refuses an archive or another known type of file, unless you
+give *--format raw*. It also refuses a source that is shorter than its partition table, or than its
+header of LVM, RAID or LUKS, says, unless you give *--allow-short*. The same holds for ext2 to ext4,
+XFS, Btrfs, F2FS, FAT, exFAT, NTFS, ISO 9660, SquashFS, EROFS and swap, and for a shrink.
+
+*export* writes the formats that *import* reads, and needs qemu for all except raw. The file is
+sparse, and does not stay in the page cache.
 
 # EXAMPLES
 
@@ -52,7 +61,7 @@ qbd volume import debian.qcow2 vm1 --class ssd
 qbd volume export vm1 vm1.qcow2
 ```
 
-Copy a disk from an NBD server. _guide/images.md_ also moves disks that are in use.
+Copy a disk from an NBD server. _guide/virtual-machines.md_ moves the disk of a running guest.
 
 ```
 qbd volume import nbd://192.0.2.7/disk vm2

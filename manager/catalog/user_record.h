@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The record of a user who can log in (docs/guide/security.md#logins). */
+/* The record of a user who can log in (docs/guide/security.md#create-logins). */
 #ifndef QBD_MANAGER_CATALOG_USER_RECORD_H
 #define QBD_MANAGER_CATALOG_USER_RECORD_H
 

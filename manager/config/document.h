@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The configuration of the cluster as one JSON document (docs/guide/configuration.md).
+/* The configuration of the cluster as one JSON document (docs/reference/settings.md).
  *
  * The document has only the operator's choices. It has no ids, no secrets and no run-time state, so
  * two clusters with the same choices have the same document. Only the leader may call these

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The consequences of removing a key or a user (docs/guide/security.md#removed-hosts).
+/* The consequences of removing a key or a user
+ * (docs/guide/security.md#lock-out-a-host-or-a-client).
  *
  * A record names its creator in created_by, as "host NAME" or "user NAME". For a host, it also has
  * created_by_key, which a stored record may lack. password_by works in the same way. */

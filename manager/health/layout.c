@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Finds the problems of where the managers and the hosts run (docs/guide/rescue.md). */
+/* Finds the problems of where the managers and the hosts run (docs/guide/maintenance.md). */
 #include "base/rpc/findings.h"
 #include "manager/health/health_internal.h"
 

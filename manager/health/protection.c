@@ -93,7 +93,7 @@ void health_check_targets(const struct health_input *in, struct problems *p)
             if (*cause)
                 problems_add(p, HEALTH_WARNING, "manager_cannot_back_up", m->node.host,
                              "Give the host of each manager the same key file, and the same share "
-                             "or credentials (docs/guide/schedules.md). Otherwise backups fail "
+                             "or credentials (docs/guide/backup.md). Otherwise backups fail "
                              "while this manager leads. It repeats its test by itself.",
                              "the manager on this host cannot make backups in %s: %s", t->target,
                              cause);

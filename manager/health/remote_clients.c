@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The remote and local clients that depend on a host's front end (docs/guide/maintenance.md).
+/* The remote and local clients that depend on a host's front end (docs/reference/hosts.md).
  *
  * Invariant: a front end that has not reported its remote clients is never said to have none. */
 #include "manager/health/health_internal.h"

@@ -151,7 +151,7 @@ static void check_management(const struct health_input *in, struct problems *p)
         health_blame_silence(
             in, NULL, "no_manager",
             advice_format(" If all disks with the catalog are lost, no manager can "
-                          "lead; see docs/guide/disaster-recovery.md.%s",
+                          "lead; see docs/guide/recovery.md.%s",
                           addresses.s)
                 .s,
             p);

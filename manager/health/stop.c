@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Decides whether a host may be stopped, and whether it is back (docs/guide/maintenance.md). */
+/* Decides whether a host may be stopped, and whether it is back (docs/reference/hosts.md). */
 #include "manager/health/health_internal.h"
 
 #include "base/discovery/book_poll.h"

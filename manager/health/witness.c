@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Finds the problems of a group with two copies and a witness (docs/guide/witness.md), and those of
- * a coded group, whose voters are the witnesses of each other. */
+/* Finds the problems of a group with two copies and a witness (docs/reference/layouts.md), and
+ * those of a coded group, whose voters are the witnesses of each other. */
 #include "manager/health/health_internal.h"
 
 #include "base/proto/disk_class.h"

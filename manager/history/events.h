@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The event log: the changes of the cluster, and their authors (docs/guide/events.md).
+/* The event log: the changes of the cluster, and their authors (docs/reference/events.md).
  *
  * The log consists only of records in the catalog, so a new leader needs nothing else. Each record
  * is a page of events, and its key is the sequence number of the first. The orders of client hosts

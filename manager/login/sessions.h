@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The sessions of the users who have logged in at this manager (docs/guide/security.md#logins).
+/* The sessions of the users who have logged in at this manager
+ * (docs/guide/security.md#create-logins).
  *
  * Sessions exist only in memory. A session is valid only while its user's record has the hash of
  * the password with which it began. Hashes are salted, so setting a password or deleting the user

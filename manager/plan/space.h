@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Decides who may take the space of a shard (docs/guide/space.md#limits). This is the only place
- * with limits for the fill. Its functions are pure.
+/* Decides who may take the space of a shard (docs/reference/space.md#limits). This is the only
+ * place with limits for the fill. Its functions are pure.
  *
  * The store's reserve for overwrites, trims and small writes ranks above all purposes, because it
  * is not part of the capacity that a shard reports. */

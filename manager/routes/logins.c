@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes of users and of their sessions (docs/guide/security.md#logins).
+/* The routes of users and of their sessions (docs/guide/security.md#create-logins).
  *
  * Hashing a password takes tens of milliseconds, so a handler has its transport do that (see
  * api_password). The handler then runs a second time, and checks everything again. */

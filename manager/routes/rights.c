@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a caller may do beyond the role of a route (docs/guide/security.md#trust-model). */
+/* What a caller may do beyond the role of a route (docs/reference/trust.md#trust-model). */
 #include <stdio.h>
 
 #include "base/api/property.h"

@@ -62,6 +62,7 @@ export function openHelp() {
             commandList(...NEEDS_SHELL.map(([task, command]) => [task, command]))),
         h("div.columns",
             card("Guide", null, show(index, (text) => sectionItems(text, "Guide"))),
+            card("Integrations", null, show(index, (text) => sectionItems(text, "Integrations"))),
             card("Reference", documentLink("OpenAPI", "/v1/openapi.json"),
                 show(index, (text) => sectionItems(text, "Reference")))),
     ];

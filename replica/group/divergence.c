@@ -160,7 +160,7 @@ static void advise(const struct replica_group *g, const struct divergence_record
         snprintf(text, ADVICE_BYTES,
                  "Acknowledged writes may be missing on each side. Start all replicas, so that "
                  "they can find the side that has the majority. Then follow the advice of `qbd "
-                 "status` (docs/guide/disaster-recovery.md, \"Diverged replicas\").");
+                 "status` (docs/guide/recovery.md#choose-between-diverged-replicas).");
         return;
     }
 
@@ -174,7 +174,7 @@ static void advise(const struct replica_group *g, const struct divergence_record
 
     snprintf(text, ADVICE_BYTES,
              "Acknowledged writes may be missing on each side. Decide which side to keep "
-             "(docs/guide/disaster-recovery.md, \"Diverged replicas\"). To discard the data of "
+             "(docs/guide/recovery.md#choose-between-diverged-replicas). To discard the data of "
              "%s, " DO_MOVE_REPLICA ". To keep its data instead, stop the front ends "
              "and the other replicas, and run `qbd recover --volume %s --from %s`.",
              name, label->name, name, label->name, name);

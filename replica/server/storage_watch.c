@@ -40,12 +40,12 @@ static void advise(const struct replica *r, char advice[ADVICE_BYTES])
                  "Do not stop or restart this daemon or its host yet: that destroys the data. To "
                  "rescue the data, run `kill -STOP %d`, copy each deleted file from /proc/%d/fd "
                  "back to its name, run `kill -KILL %d`, and start the daemon again "
-                 "(docs/guide/disaster-recovery.md, \"Rescue deleted files\"). ",
+                 "(docs/guide/recovery.md, \"Rescue deleted files\"). ",
                  r->pid, r->pid, r->pid);
 
     snprintf(advice, ADVICE_BYTES,
-             "%s%s: " DO_ADD_DISK ", and " DO_REBUILD_DISK " (docs/guide/replace-a-disk.md).",
-             rescue, advice_for_fault(r->storage->finding.fault), r->superblock.name);
+             "%s%s: " DO_ADD_DISK ", and " DO_REBUILD_DISK " (docs/guide/maintenance.md).", rescue,
+             advice_for_fault(r->storage->finding.fault), r->superblock.name);
 }
 
 static void describe(const struct replica *r, char message[MESSAGE_BYTES])

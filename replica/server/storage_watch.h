@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Checks every second that a restart would find the files that this replica has open
- * (docs/guide/disaster-recovery.md, "When a replica's storage is gone").
+ * (docs/guide/recovery.md#rescue-a-replica-whose-storage-is-gone).
  *
  * Writes to a deleted or detached file succeed, but they do not survive the process. While the
  * storage of any shard is lost, the replica therefore serves no front end and casts no vote. It

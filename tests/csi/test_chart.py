@@ -7,6 +7,7 @@ privileges of the pods. The real driver accepts the chart's arguments, Secret an
 The same holds for the output of qbd volume claim.
 """
 import base64
+import glob
 import json
 import os
 import re
@@ -133,6 +134,9 @@ def lint_and_render(t):
 def objects_of_guide():
     with open(f"{SOURCE}/docs/guide/kubernetes.md") as f:
         texts = re.findall(r"^```yaml\n(apiVersion.*?)^```", f.read(), re.M | re.S)
+    for path in sorted(glob.glob(f"{SOURCE}/docs/examples/*.yaml")):
+        with open(path) as f:
+            texts.append(f.read())
     objects = [obj for text in texts for obj in yaml.safe_load_all(text)]
     require(any(obj["kind"] == "StatefulSet" for obj in objects), "the guide has no database")
     return objects

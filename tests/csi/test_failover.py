@@ -83,7 +83,7 @@ def movable_pods_move(c):
     c.require_stays("finished", "elsewhere")
     elsewhere.require_untouched()
 
-    listed = shell(c.t, blocks("When a node dies")[0], KUBECONFIG=c.k.kubeconfig, HOME=c.t.dir)
+    listed = shell(c.t, blocks("Handle a dead node")[0], KUBECONFIG=c.k.kubeconfig, HOME=c.t.dir)
     require("shop/database" in listed.stdout, f"the guide's command prints: {listed.stdout}")
 
 

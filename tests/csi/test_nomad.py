@@ -105,7 +105,7 @@ def use_volume(nomad, host, text):
 
 
 def scenario(t):
-    client, job, volume, node_job, user_job = blocks("Nomad", "hcl")
+    client, job, volume, node_job, user_job = blocks("Use Nomad", "hcl")
     host, manager = host_with_login(t)
     job = replace(job, "/usr/bin/qbd-csi", os.path.abspath(QBD_CSI))
     job = replace(job, "/etc/qbd/csi", t.path("qbd-login"))

@@ -282,7 +282,7 @@ def node_is_lost(rig):
     unknown = {"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}
     rig.k.expect("PATCH", f"{NODES}/{rig.large.name}/status", {"status": {"conditions": [unknown]}})
     rig.wait_for_writes(old, "without its kubelet")
-    rig.kubectl(blocks("When a node dies")[1])
+    rig.kubectl(blocks("Handle a dead node")[1])
     rig.wait_for_run(rig.small)
     rig.wait("the old pod keeps trying, and gets errors", lambda: len(old.failed) >= 5)
     rig.require_all_writes()
@@ -292,7 +292,7 @@ def lost_node_returns(rig):
     """It reboots with a fenced device, which is still mounted and cannot be flushed."""
     rig.large.sh(f'test -n "{POD_MOUNT}"')
     rig.large.reboot()
-    rig.kubectl(blocks("When a node dies")[1].strip() + "-")
+    rig.kubectl(blocks("Handle a dead node")[1].strip() + "-")
     rig.wait("the node has recovered", lambda: rig.has_released_volume(rig.large), 300)
     rig.wait_for_writes(rig.runs[-1], "after the return of the lost node")
     rig.move_pod_back()

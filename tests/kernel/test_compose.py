@@ -44,7 +44,7 @@ def scenario(t):
     storage = Host(t, "storage")
     storage.init("--fixed-address", clients="")
     vm = NodeVm(t, storage, [*PROGRAMS, "mkfs.ext4"])
-    write(vm.root, "app/compose.yaml", guide("images", HEADING, "yaml")[0])
+    write(vm.root, "app/compose.yaml", guide("attach", HEADING, "yaml")[0])
     write(vm.root, "app/compose.override.yaml", OVERRIDE)
     with tarfile.open(f"{vm.root}/image.tar", "w") as image:
         image.add(os.path.realpath(shutil.which("busybox")), "busybox")
@@ -57,7 +57,7 @@ def scenario(t):
 
     storage.qbd("volume", "create", "db", "64M", "--replicas", 1, "--clients", vm.name)
     vm.sh("qbd attach db && mkfs.ext4 -q /dev/qbd/db && mount -t ext4 /dev/qbd/db /srv/db")
-    vm.sh(guide("images", HEADING)[0])
+    vm.sh(guide("attach", HEADING)[0])
     vm.sh(UP, timeout=600)
     vm.expect("test -e /srv/db/data/mark")
 

@@ -66,7 +66,7 @@ def migrate(source, target, guest):
 
 def restart_frontend(host, hypervisor, guest):
     """Kills the guest's own front end, or that of its previous hypervisor."""
-    (resume,) = guide(PAGE, "When a front end restarts")
+    (resume,) = guide(PAGE, "Resume guests after a restart of qbd")
     is_own = host.name == hypervisor.name
     host.kill("*-frontend")
     if is_own and "reconnect" not in hypervisor.sh("virsh dumpxml vm1"):

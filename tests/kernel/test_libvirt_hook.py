@@ -163,7 +163,7 @@ def take_over_from_a_host_that_is_cut_off(storage, a, b):
     # The guest waits for one request, which may be a read. This write also waits in the kernel.
     a.spawn("late", "dd if=/dev/urandom of=/dev/qbd/data bs=4k count=1 oflag=direct")
     a.expect("cat /sys/block/nbd*/inflight | awk '$2 > 0' | grep -q .")
-    b.sh(guide(PAGE, "When a hypervisor fails")[0])
+    b.sh(guide(PAGE, "Take over from a failed hypervisor")[0])
     b.wait_for_writes()
     b.sh("virsh suspend vm1; qbd snapshot create vm1@fenced && qbd snapshot create data@fenced")
     a.sh(f"ip route del blackhole {storage.address}")

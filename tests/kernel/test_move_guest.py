@@ -31,7 +31,7 @@ QEMU = """qemu-system-x86_64 -accel tcg -cpu Westmere,+rdrand -m 192 -nodefaults
 
 
 def commands_of(heading):
-    (commands,) = guide("images", heading)
+    (commands,) = guide("virtual-machines", heading)
     return commands.replace("20G", f"{disk_image.END} --replicas 1")
 
 
@@ -49,7 +49,7 @@ def move_with_qemu(t, host, hypervisor, guest):
         return found[1] == found[2] != "0" and "Error" not in monitor(switch)
 
     heading = "Move a running qemu guest"
-    copy, switch = guide("images", heading, "text")
+    copy, switch = guide("virtual-machines", heading, "text")
     hypervisor.sh(QEMU)
     guest.wait_for_writes("to its file")
     require(str(disk_image.END) in monitor("info block -v"), "the monitor does not show the size")

@@ -56,7 +56,7 @@ def scenario(t):
 
     prepare, move = (
         text.replace("/dev/sdb", "/dev/vdb")
-        for text in guide("images", "Move a mounted logical volume")
+        for text in guide("volumes", "Move a mounted logical volume")
     )
     create, enable = prepare.replace("101G", "132M").splitlines()
     storage.qbd(*vm.sh(f"echo {create}").stdout.split()[1:], "--replicas", 1, "--clients", vm.name)

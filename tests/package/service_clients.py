@@ -83,7 +83,7 @@ class Client:
 
 
 class Postgres(Client):
-    heading, group = "PostgreSQL", "db"
+    heading, group = "Run PostgreSQL", "db"
 
     def psql(self, options):
         return f"{self.connect.strip()} -v ON_ERROR_STOP=1 -qAt {options}"
@@ -105,7 +105,7 @@ class Postgres(Client):
 
 
 class Nfs(Client):
-    heading, group, path = "NFS", "files", "/mnt/files/records"
+    heading, group, path = "Export files with NFS", "files", "/mnt/files/records"
 
     def require_refusal(self, stranger):
         self.refused(stranger, self.connect, "mount.nfs4:")
@@ -125,7 +125,7 @@ class BlockClient(Client):
 
 
 class Iscsi(BlockClient):
-    heading, group, refusal = "iSCSI", "lun", "authorization failure"
+    heading, group, refusal = "Export a disk with iSCSI", "lun", "authorization failure"
     path = "/dev/disk/by-path/ip-192.0.2.103:3260-iscsi-iqn.2026-01.org.example:lun-lun-0"
     rescan = "iscsiadm --mode session --rescan"
 
@@ -137,7 +137,7 @@ class Iscsi(BlockClient):
 
 
 class Nvme(BlockClient):
-    heading, group, refusal = "NVMe/TCP", "fast", "/dev/nvme-fabrics"
+    heading, group, refusal = "Export a disk with NVMe/TCP", "fast", "/dev/nvme-fabrics"
     path, rescan = "/dev/disk/by-id/nvme-Linux_fast", "nvme ns-rescan /dev/nvme0"
 
     def set_name(self, name):

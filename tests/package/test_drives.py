@@ -133,7 +133,7 @@ def use_volume(m):
     m.sh(f"{create} --replicas 1")
     (mount,) = guide("attach", "Attach and mount a new volume")
     m.sh(mount.replace("mkfs.ext4", "mkfs.ext4 -E assume_storage_prezeroed=1"))
-    m.sh("".join(guide("attach", "At boot")))
+    m.sh("".join(guide("attach", "Mount it at boot")))
     refused(m, "qbd disk add /dev/qbd/db --yes", "network block device")
 
 
@@ -246,13 +246,13 @@ def copy_of_an_encrypted_drive_gets_no_link(m):
     m.sh(f"cryptsetup open {key} {SPARE} secret")
     require(m.sh(links) == "4", "the original has no link")
     wait_healthy(m)
-    m.sh("".join(guide("drives", "Remove a drive")).replace("DISK", "host-1-disk4"))
+    m.sh("".join(guide("maintenance", "Remove a drive")).replace("DISK", "host-1-disk4"))
     m.sh("udevadm settle; cryptsetup close secret")
     erase_spare(m)
 
 
 def removed_drive_is_released_and_adopted(m):
-    m.sh("".join(guide("drives", "Remove a drive")).replace("DISK", DISKS[2]))
+    m.sh("".join(guide("maintenance", "Remove a drive")).replace("DISK", DISKS[2]))
     require(m.sh("grep -c x-qbd /etc/fstab") == "2", "the line of the drive has stayed")
     require(m.sh("ls /etc/udev/rules.d | grep -c qbd-drive") == "2", "its rule has stayed")
     m.sh(f"findmnt -S {THIRD}", status=1)

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A machine without qbd follows docs/guide/nbd-clients.md for its whole life.
+"""A machine without qbd follows docs/guide/attach.md for its whole life.
 
 It has systemd, the kernel's nbd driver and Debian's nbd-client, which uses TLS. Its kernel must be
 Linux 6.12, on which the unit must remove the device's I/O scheduler.
@@ -26,7 +26,7 @@ ls /srv/db/db /srv/web-1/web
 
 
 def section(heading):
-    return guide("nbd-clients", heading)
+    return guide("attach", heading)
 
 
 def without_comments(script):
@@ -131,7 +131,7 @@ def lose_server(m, server):
     m.until("systemctl -q is-failed writer0")
     m.sh("systemctl reset-failed writer0")
 
-    m.sh(*section("When the server dies"))
+    m.sh(*section("Reconnect after the server has died"))
     m.check_files()
     m.start_writers(MOUNT)
     m.stop_writers()

@@ -132,7 +132,7 @@ def agent_passes_ocf_tester(rig):
 def failed_database_start_ends_at_once(rig):
     """Such a start would otherwise last for an hour, and delay the start on another host."""
     if rig.has_database:
-        pgctl = re.search(r"pgctl=(\S+)", steps("PostgreSQL")[1])[1]
+        pgctl = re.search(r"pgctl=(\S+)", steps("Run PostgreSQL")[1])[1]
         rig.second.sh(
             f"""install -d -o postgres -m 700 /tmp/damaged; touch /tmp/damaged/postgresql.conf
             export OCF_ROOT=/usr/lib/ocf OCF_RESKEY_pgctl={pgctl} OCF_RESKEY_pgdata=/tmp/damaged

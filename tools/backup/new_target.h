@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Decides whether a place without backups may become a target (docs/guide/backup.md#targets). A
- * backup would also succeed in a wrong place, and its owner would notice that only at the restore.
- * A target that already exists is never checked.
+/* Decides whether a place without backups may become a target (docs/reference/backups.md#targets).
+ * A backup would also succeed in a wrong place, and its owner would notice that only at the
+ * restore. A target that already exists is never checked.
  *
  * The functions return 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_BACKUP_NEW_TARGET_H

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The properties and the schedules of a volume, as a backup records them and a restore gives them
- * back. They have the form of a volume in the configuration (docs/guide/backup.md#restoring).
+ * back. They have the form of a volume in the configuration
+ * (docs/guide/backup.md#restore-a-volume).
  *
  * No property may prevent a restore, so each failure only adds a text to the array `warnings`. */
 #ifndef QBD_TOOLS_BACKUP_PROPERTIES_H

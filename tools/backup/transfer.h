@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Imports and exports disk images (docs/guide/images.md). The caller has called task_begin(). */
+/* Imports and exports disk images (docs/guide/volumes.md). The caller has called task_begin(). */
 #ifndef QBD_TOOLS_BACKUP_TRANSFER_H
 #define QBD_TOOLS_BACKUP_TRANSFER_H
 

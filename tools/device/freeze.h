@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Freezes the file systems on a disk for a moment (docs/guide/snapshots.md#freezing).
+/* Freezes the file systems on a disk for a moment (docs/guide/snapshots.md#take-a-snapshot).
  *
  * Each file system is frozen and thawed by a process of its own, the watchdog. It ignores signals
  * and has its own session. It thaws when the caller asks, when the caller dies, or at a time limit.

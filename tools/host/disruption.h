@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Keeps a planned stop of a host's front end from cutting off a writer without the operator's
- * consent (docs/guide/maintenance.md#clients-that-a-stop-cuts-off). */
+ * consent (docs/reference/hosts.md#clients-that-a-stop-cuts-off). */
 #ifndef QBD_TOOLS_HOST_DISRUPTION_H
 #define QBD_TOOLS_HOST_DISRUPTION_H
 

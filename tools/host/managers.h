@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The commands that end the manager of this host, find the managers again, and replace lost ones
- * (docs/guide/rescue.md). Each may be repeated after an interruption.
+ * (docs/guide/recovery.md). Each may be repeated after an interruption.
  * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_HOST_MANAGERS_H
 #define QBD_TOOLS_HOST_MANAGERS_H

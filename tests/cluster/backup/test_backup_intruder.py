@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""The bucket of docs/guide/backup-intruder.md survives the worst that qbd's credentials allow.
+"""The bucket of docs/guide/security.md survives the worst that qbd's credentials allow.
 
 The set-up and the way back are the commands of the guide, and the server is a real MinIO."""
 import base64
@@ -17,7 +17,7 @@ from guide import guide
 from minio_server import PASSWORD, USER, s3, start_minio
 from qbdtest import BIN, SKIPPED, main, require, run, say
 
-PAGE, TARGET, SECRET = "backup-intruder", "s3://backups/qbd", "secret-of-qbd"
+PAGE, TARGET, SECRET = "security", "s3://backups/qbd", "secret-of-qbd"
 
 
 def find_mc():
@@ -107,8 +107,10 @@ def scenario(t):
 
     start_minio(t)
     old, new = t.cluster("old"), t.cluster("new")
-    set_up, back_up = guide(PAGE, "Set up the bucket")
-    Path(t.path("policy.json")).write_text(guide(PAGE, "Set up the bucket", "json")[0])
+    set_up, back_up = guide(PAGE, "Protect the backups from an intruder")
+    Path(t.path("policy.json")).write_text(
+        guide(PAGE, "Protect the backups from an intruder", "json")[0]
+    )
     Path(t.path("key")).write_text(os.urandom(32).hex())
     os.chmod(t.path("key"), 0o600)
     follow(t, old, set_up)

@@ -112,7 +112,7 @@ def other_cluster(t, a):
     old.qbd("cluster", "set", "require-tls", "on")
     there, here = (
         text.replace("/etc/pki/mover", t.path("mover")).replace("192.0.2.11", old.address)
-        for text in guide("images", "Import from an NBD server")
+        for text in guide("volumes", "Import from an NBD server")
     )
     shell(old, there)
     shell(a, f"{here.strip()} --replicas 1; qbd volume export db - | cmp - now.raw")

@@ -17,7 +17,7 @@ from systems import Ceph  # noqa: E402
 
 
 def follow(a, heading, replacements):
-    (commands,) = guide("images", heading)
+    (commands,) = guide("volumes", heading)
     for old, new in replacements.items():
         commands = commands.replace(old, new)
     shell(a, commands, timeout=300)
@@ -54,7 +54,7 @@ def scenario(t):
         require_copies(a, "vm1", "piped")
 
         shell(a, f"qbd snapshot create vm1@monday; head -c 64M /dev/urandom >{device}")
-        follow(a, "Move out", {"/dev/vg0/new": device})
+        follow(a, "Export a volume", {"/dev/vg0/new": device})
         shell(a, f"qemu-img compare disk.raw vm1.qcow2; cmp disk.raw {device}")
         shell(a, "zstd -dc vm1.raw.zst | cmp - disk.raw; rbd export rbd/vm1-new - | cmp - disk.raw")
 

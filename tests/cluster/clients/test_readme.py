@@ -37,7 +37,7 @@ def measure(t, host):
     run_with_several_jobs(host, FIO)
     host.qbd("volume", "delete", "test", "--yes")
 
-    create, with_tls, on_socket = guide("nbd-clients", "Test with fio")
+    create, with_tls, on_socket = guide("attach", "Test with fio")
     host.qbd("client", "add", "app-1", t.path("app-1"))
     host.sh(create)
     run_with_several_jobs(host, on_socket)

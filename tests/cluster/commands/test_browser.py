@@ -513,7 +513,7 @@ def test_addresses(b, page):
 def test_help(b):
     b.press("Help")
     b.see("qbd support-bundle", "main")
-    b.see("Replace a disk", ".documents a")
+    b.see("Back up and restore", ".documents a")
     b.see("Glossary", ".documents a")
     broken = b.driver.execute_async_script(BROKEN_LINKS)
     require(not broken, f"the manager does not serve {broken}")

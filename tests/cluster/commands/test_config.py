@@ -9,7 +9,7 @@ from hosts import Api, Host, next_token, refused
 from qbdtest import MIB, main, require, wait_until
 from sessions import Browser, add_user
 
-GUIDE = Path(__file__).resolve().parents[3] / "docs/guide/configuration.md"
+GUIDE = Path(__file__).resolve().parents[3] / "docs/reference/settings.md"
 
 
 def apply(t, host, contents, *options, **kw):

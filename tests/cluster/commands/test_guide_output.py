@@ -203,11 +203,11 @@ def replace_disks(hosts, terminals):
     hosts[2].kill("*-disk1")
     wait_until("the replica has ended", lambda: not any(hosts[2].pids("*-disk1")))
     shutil.rmtree(f"{hosts[2].dir}-directory-disk1")
-    terminals[2].follow("replace-a-disk", "A lost disk")
+    terminals[2].follow("maintenance", "Replace a lost disk")
     terminals[2].await_health()
 
     terminals[0].run("qbd disk add /dev/sdc")
-    terminals[0].follow("replace-a-disk", "A disk that still works")
+    terminals[0].follow("maintenance", "Drain a disk that still works")
 
 
 def scenario(t):

@@ -105,7 +105,7 @@ def codes():
         ("attachment state", "reference/health.md", "Attachment states", 1),
         ("error", "reference/api.md", "Errors", 2),
         ("reduction", "reference/api.md", "Changes that reduce a protection", 2),
-        ("event", "guide/events.md", "What the cluster notices", 1),
+        ("event", "reference/events.md", "What the cluster notices", 1),
     ):
         section = (SOURCE / "docs" / page).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
         for row in re.findall(r"(?m)^\|.*", section):

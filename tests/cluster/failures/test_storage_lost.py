@@ -11,9 +11,7 @@ import sys
 
 from qbdtest import MIB, main, require, run, say, wait_until
 
-MANUAL = os.path.join(
-    os.path.dirname(os.path.abspath(__file__)), "../../../docs/guide/disaster-recovery.md"
-)
+MANUAL = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../../docs/guide/recovery.md")
 
 
 def expect_lost(c, name, text):

@@ -66,14 +66,14 @@ def scenario(t):
     follow_guide("Pair the sites", a, b)
     with contextlib.ExitStack() as stack:
         drill, mirrored, last = run_until_the_disaster(a, b, stack)
-    follow_guide("After a disaster", a, b)
+    follow_guide("Take over after a disaster", a, b)
     say(f"the drill has {check_copy(drill, *uris(b, 'test-'))} transactions")
     say(f"the promoted database has {check_copy(mirrored, *uris(b))} of {last[0]} transactions")
 
     a.start()
     for site in a, b:
         wait_until("two primaries", lambda: "mirror_two_primaries" in site.problems(), 120, 1)
-    follow_guide("When the first site returns", a, b)
+    follow_guide("Bring the first site back", a, b)
     a.qbd("mirror", "add", "db,wal", "--from", "b", "--every", "5s")
     a.catch_up()
     b.qbd("snapshot", "create", "db,wal@last")

@@ -240,7 +240,7 @@ def make_parties(t, a):
     a.qbd("host", "manage-volumes", "hypervisor", "on")
     a.qbd("host", "remove", "c")
     wait_until("the certificate has expired", lambda: time.time() > expired_at)
-    table = source("docs/guide/security.md").split("## Trust model")[1].split("\n## ")[0]
+    table = source("docs/reference/trust.md").split("## Trust model")[1].split("\n## ")[0]
     require_rows("party", re.findall(r"^\| (?:an? )?(.*?) \|", table, re.M)[1:], parties)
     require_rows("party", parties, EVERYONE)
     return parties

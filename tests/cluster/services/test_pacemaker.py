@@ -26,7 +26,7 @@ class Rig:
         self.log.touch()
         self.hosts = make_hosts(t)
 
-        recipe = steps("PostgreSQL")[1]
+        recipe = steps("Run PostgreSQL")[1]
         volume = recipe[recipe.index("crm configure") : recipe.index("primitive db-mount")]
         self.hosts[0].run(volume + WRITER)
         self.server = self.wait_for_service(self.hosts)

@@ -4,7 +4,8 @@
 
 The test takes a snapshot, kills all daemons under load, rebuilds a lost disk under load, deletes
 the snapshot, and verifies every byte. The daemons must stay within the memory that
-docs/guide/hardware.md gives. The drives are models without delays, and the hosts do not encrypt.
+docs/reference/hardware.md gives. The drives are models without delays, and the hosts do not
+encrypt.
 
 A step may take any time, but must make progress.
 """

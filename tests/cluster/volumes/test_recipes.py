@@ -46,16 +46,16 @@ def recipes():
     """Returns the commands of each recipe, and the name of the volume that is in use afterward."""
     trash = lines("volumes", "Delete a volume", "qbd")
     delete, undelete = (re.sub(r"orders.*", "db", trash[i]) for i in (0, 2))
-    restore = lines("disaster-recovery", "When the whole cluster is lost", "restore", 2)[0]
+    restore = lines("backup", "Restore a volume", "restore")[0]
     restore = restore.replace("s3://backups/qbd", "TARGET").replace("monday", "before-upgrade")
     back_up = "qbd backup create db@before-upgrade TARGET"
     return {
         "rename": (lines("volumes", "Change a volume", "rename"), "orders"),
         "roll back": (lines("snapshots", "Roll a volume back", "snapshot|rollback"), "db"),
         "replace": (lines("snapshots", "Roll a volume back", "qbd", 1), "db"),
-        "delete a snapshot": (lines("snapshots", "Delete", "qbd"), "db"),
+        "delete a snapshot": (lines("snapshots", "Delete a snapshot", "qbd"), "db"),
         "undelete": ([delete, undelete], "db"),
-        "convert": ([*lines("erasure", "Convert a volume", "qbd"), delete], "archive"),
+        "convert": ([*lines("volumes", "Convert a volume", "qbd"), delete], "archive"),
         "restore beside it": ([back_up, restore + "2"], "db"),
         "restore in its place": ([back_up, delete, restore], "db"),
     }

@@ -1,19 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads code from the guide, so that a test fails if the guide is wrong."""
-import os
 import re
-import textwrap
 
+from guide_text import code_of, read_sections
 from qbdtest import require
 
 
 def guide(page, heading, language="sh"):
     """Returns the code blocks of one section. The page "../../README" is the README."""
-    with open(os.path.join(os.path.dirname(__file__), f"../../../docs/guide/{page}.md")) as f:
-        section = re.search(rf"^## {re.escape(heading)}\n(.*?)(?=^## |\Z)", f.read(), re.M | re.S)
-    blocks = section and re.findall(rf"^ *```{language}\n(.*?)^ *```", section[1], re.M | re.S)
+    code = code_of(read_sections(page).get(heading, ""))
+    blocks = [text for kind, text in code if kind == language]
     require(blocks, f"{page}.md has no section '{heading}' with {language} code")
-    return [textwrap.dedent(block) for block in blocks]
+    return blocks
 
 
 def session(page, heading):

@@ -644,7 +644,7 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
 }
 
 /* The blocks that an unreadable page of the map pointed to stay allocated and unused
- * (docs/guide/troubleshooting.md "Effects of failures"). With --beyond, all such pages of a tiny
+ * (docs/reference/guarantees.md#effects-of-failures). With --beyond, all such pages of a tiny
  * store are hit again and again. EXEMPT(damaged_disk) */
 static bool is_out_of_space(const struct faults *f, const struct machine *n, bool refused, int err)
 {

@@ -10,7 +10,8 @@
 #define FOREVER_NS (NS_PER_S * 86400)
 #define HEALING_NS (900 * NS_PER_S)
 #define ROUNDS 2u
-#define HEALING_PERCENT 90u /* The limit in docs/guide/space.md for a group with redundancy. */
+/* The limit in docs/reference/space.md for a group with redundancy. */
+#define HEALING_PERCENT 90u
 #define SLACK_BYTES SIM_MIB /* For maps, and for the space that is set aside for writes. */
 /* A full store needs this much before it takes writes again. */
 #define WRITE_ROOM_BYTES (2ull * CHARGE_MAX_BLOCKS * BLOCK_SIZE)

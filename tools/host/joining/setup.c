@@ -369,7 +369,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
         printf("To use its disks again, run qbd disk adopt with their drives or directories.\n");
     else if (t.storage && host_is(h, "client"))
         printf("It cannot have disks, because no drive was given. To change that, see "
-               "docs/guide/resize.md#add-a-host.\n");
+               "docs/guide/maintenance.md#add-a-host.\n");
     else if (!host_is(h, "client"))
         printf("To add a host, create a token with qbd cluster token.\n");
     return 0;

@@ -77,7 +77,7 @@ static void check_selinux(system_report_fn *report)
 
     report("selinux", "", "SELinux is enforcing, and qbd is untested with it",
            "if a daemon does not start, run `ausearch -m avc -ts recent`, and see "
-           "docs/guide/other-systems.md#selinux");
+           "docs/reference/systems.md#selinux");
 }
 
 void system_check_software(system_report_fn *report)

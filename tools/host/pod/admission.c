@@ -288,7 +288,7 @@ static int check_cluster(const struct admission *a, const char *cluster, struct 
     return why_set(why,
                    "this node has data of the cluster %s, but the storage nodes form the cluster "
                    "%s; find out which of them has your volumes, and see "
-                   "docs/guide/kubernetes-nodes.md#data-that-a-pod-refuses",
+                   "docs/guide/kubernetes-nodes.md#start-a-pod-that-refuses-its-data",
                    a->report, cluster);
 }
 

@@ -24,7 +24,7 @@
 #define RENEWAL_ANSWER_MS 10000u
 #define ADVICE_MANAGER_KEY                                                               \
     "if most managers were replaced, run qbd cluster reconnect with --manager-key (see " \
-    "docs/guide/rescue.md)"
+    "docs/guide/recovery.md)"
 
 /* What this host asks a CA to sign. */
 struct application {
@@ -459,7 +459,7 @@ int credentials_repair(const struct host *h, struct why *why)
         return why_set(why,
                        "%s/tls/client-key.pem is missing, unreadable or damaged; restore it, or "
                        "set the host up again with a token from qbd cluster token --name %s (see "
-                       "docs/guide/rescue.md)",
+                       "docs/guide/recovery.md)",
                        h->dir, h->name);
     return intact < 0 ? -1 : repair_certificates(h, &entry, why);
 }
@@ -656,8 +656,9 @@ int credentials_reconnect(const struct host *h, const char *manager, const struc
         json_auto_t *reply = api_client_call(&api, "POST", "/v1/certificate", body, why);
         err = reply ? take_reconnection(&a, reply, key, why) : -1;
         if (!api.status)
-            why_append(why, "give the address of a host that runs a manager. If this host does not "
-                            "know that manager, add its --manager-key (see docs/guide/rescue.md)");
+            why_append(why,
+                       "give the address of a host that runs a manager. If this host does not "
+                       "know that manager, add its --manager-key (see docs/guide/recovery.md)");
     }
 
     book_free(pinned);

@@ -233,7 +233,7 @@ void data_dir_warn(const struct host *h, const char *dir)
     uint32_t type = statfs(dir, &fs) == 0 ? (uint32_t)fs.f_type : 0;
     if (type == BTRFS_SUPER_MAGIC || type == ZFS_SUPER_MAGIC)
         printf("Warning: %s is on %s. Take no snapshots of it, and never let it become full. See "
-               "docs/guide/drives.md#zfs-and-btrfs.\n",
+               "docs/reference/hardware.md#zfs-and-btrfs.\n",
                dir, type == ZFS_SUPER_MAGIC ? "ZFS" : "btrfs");
 
     if (stat(dir, &own) < 0)

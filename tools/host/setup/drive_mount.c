@@ -307,7 +307,7 @@ static int advise(const struct drive_mount *m, enum mount_state state, struct wh
     if (state == MOUNT_FOREIGN)
         return why_append(why, "unmount it and " DRIVE_ADOPT_OTHER "/dev/%s",
                           drive_mount_device_name(drive_mount_device(m)).s);
-    return why_append(why, "read the kernel log, and see docs/guide/replace-a-disk.md");
+    return why_append(why, "read the kernel log, and see docs/guide/maintenance.md");
 }
 
 /* Repairs what a boot would repair, and fails only if errors are left. The mount explains any other
@@ -361,7 +361,7 @@ int drive_mount_start(const struct drive_mount *m, struct why *why)
         return why_append(why, "%s", output.text);
     if (n == 0 && drive_link_find(m->uuid, false, drives) > 0)
         return why_append(why, DRIVE_ADOPT_OTHER "/dev/%s", drive_mount_device_name(drives[0]).s);
-    return why_append(why, "connect it, or see docs/guide/replace-a-disk.md if it is lost");
+    return why_append(why, "connect it, or see docs/guide/maintenance.md if it is lost");
 }
 
 int drive_mount_add(struct drive_mount *m, const char *node, struct why *why)

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* This host as a member of a cluster, and its host directory (docs/guide/deploy.md#files).
+/* This host as a member of a cluster, and its host directory
+ * (docs/reference/hosts.md#files-and-units).
  *
  * All functions of this folder that return int return 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_HOST_SETUP_HOST_H

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Packs what this host knows into an archive (docs/guide/troubleshooting.md#ask-for-help). */
+/* Packs what this host knows into an archive (docs/guide/monitoring.md#ask-for-help). */
 #ifndef QBD_TOOLS_HOST_SUPPORT_BUNDLE_H
 #define QBD_TOOLS_HOST_SUPPORT_BUNDLE_H
 

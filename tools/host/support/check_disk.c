@@ -23,7 +23,7 @@
 #include "tools/host/support/checks.h"
 
 #define MIB (UINT64_C(1) << 20)
-/* The log, the metadata and the free space that a replica keeps ready (docs/guide/space.md). */
+/* The log, the metadata and the free space that a replica keeps ready (docs/reference/space.md). */
 #define NEW_DISK_BYTES (1280 * MIB)
 #define SMALLEST_DISK_BYTES (256 * MIB)
 #define LOW_SPACE_PERCENT 10u

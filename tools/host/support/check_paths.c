@@ -22,7 +22,7 @@
 #include "tools/lib/admin/client_nbd.h"
 
 #define OFFSET_WARNING_S 10
-#define OFFSET_ERROR_S 3600 /* docs/guide/install.md#requirements */
+#define OFFSET_ERROR_S 3600 /* docs/guide/install.md#check-the-requirements */
 
 /* Common values, in rising order. The last attempt has no limit. */
 static const unsigned mtus[] = {576, 1280, 1400, 1450, 1500, 4000, 9000, 0};
@@ -280,7 +280,7 @@ static void report_failures(const struct visit *v)
     if (v->n > 1 && !is_this_host(v) && count_outcome(v, NO_CONNECTION) == v->n) {
         finding_add((struct topic){"path", v->host}, SEVERITY_ERROR,
                     "Check that the host and its daemons run, and open its ports in the firewalls "
-                    "(docs/guide/deploy.md#network).",
+                    "(docs/guide/deploy.md#prepare-the-hosts).",
                     "%s is unreachable on all %zu ports: %s", v->host, v->n, v->first->why.text);
         return;
     }

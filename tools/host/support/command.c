@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The commands qbd doctor and qbd support-bundle (docs/guide/troubleshooting.md). */
+/* The commands qbd doctor and qbd support-bundle (docs/guide/monitoring.md). */
 #include <time.h>
 #include <unistd.h>
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Checks a host and its paths to the other hosts (docs/guide/troubleshooting.md#check-a-host). */
+/* Checks a host and its paths to the other hosts (docs/guide/monitoring.md#check-a-host). */
 #ifndef QBD_TOOLS_HOST_SUPPORT_DOCTOR_H
 #define QBD_TOOLS_HOST_SUPPORT_DOCTOR_H
 

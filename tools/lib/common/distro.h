@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The differences between Linux distributions: their package managers, the names of their packages
- * and the places of their certificate authorities. docs/guide/other-systems.md is the user's page.
+ * and the places of their certificate authorities. docs/reference/systems.md is the user's page.
  *
  * An advice is a clause without a capital letter and without a full stop. A command in it stands in
  * backquotes. Any thread may call these functions. */

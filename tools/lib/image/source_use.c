@@ -143,7 +143,8 @@ int source_use_begin(struct source_use *u, int fd, const char *name, struct why 
     if (is_locked_by_qemu(fd))
         return why_set(why,
                        "%s is in use: a program such as qemu has locked it for writing; shut the "
-                       "guest down, or move it with drive-mirror as guide/images.md describes",
+                       "guest down, or move it with drive-mirror as "
+                       "guide/virtual-machines.md describes",
                        name);
     return check_writers(fd, &st, name, why);
 }

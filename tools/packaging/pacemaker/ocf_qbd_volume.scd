@@ -45,6 +45,20 @@ cluster. The page _guide/services.md_ in _/usr/share/doc/qbd_ has the set-up and
 *validate-all*, *meta-data*
 	Check the parameter and the host, and describe the agent.
 
+# RULES FOR A SERVICE
+
+- Put the volume first in the group, and the address last. A host that is cut off then gives up the
+  address before any step can wait for the volume.
+- Give each other step a stop timeout of 24 hours. It waits until its host returns. A stop that has
+  timed out makes Pacemaker stop the service on the healthy host too.
+- Give *Filesystem* the parameter *fast\_stop=yes*. Otherwise, a shell in the mount point delays the
+  stop by half of that timeout.
+- Avoid resources of the class *systemd*. Pacemaker reloads systemd for each start and stop, and
+  gives up if that is slow. The failed stop then blocks the service.
+- Do not set *multiple-active=stop\_unexpected*. Pacemaker could keep the fenced volume of a host
+  that has returned, and start the server on it.
+- Keep the volume out of */etc/fstab*, and do not enable *qbd-attach@VOLUME*.
+
 # EXIT STATUS
 
 0 on success, 1 after a failure, 5 if this host cannot run the agent, 6 if the configuration is

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The systemd unit with which a machine without qbd keeps a file system on nbd-client
- * (docs/guide/nbd-clients.md).
+ * (docs/guide/attach.md).
  *
  * With TLS, all data of the device passes through a child process of nbd-client. The unit keeps
  * that process and the network alive until the file system is unmounted.

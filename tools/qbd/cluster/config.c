@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd config (docs/guide/configuration.md). The manager checks the file, plans the
+/* The command qbd config (docs/reference/settings.md). The manager checks the file, plans the
  * changes and makes them. This file only asks and prints. */
 #include <stdlib.h>
 #include <unistd.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The commands qbd disk and qbd rebuild (docs/guide/replace-a-disk.md). The manager does the work.
+/* The commands qbd disk and qbd rebuild (docs/guide/maintenance.md). The manager does the work.
  * These commands only request it and watch it, so they can be interrupted and repeated. */
 #include "base/daemon/node_dir.h"
 #include "tools/qbd/manage/output.h"

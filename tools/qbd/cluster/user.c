@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd user, for the logins of the web page (docs/guide/security.md#logins). */
+/* The command qbd user, for the logins of the web page (docs/guide/security.md#create-logins). */
 #include <stdlib.h>
 #include <unistd.h>
 

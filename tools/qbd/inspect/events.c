@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd events prints the cluster's event log (docs/guide/events.md). */
+/* The command qbd events prints the cluster's event log (docs/guide/monitoring.md). */
 #include <stdlib.h>
 
 #include "tools/lib/common/outcome.h"

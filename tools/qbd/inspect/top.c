@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd top (docs/guide/monitoring.md#find-the-busiest-volumes). */
+/* The command qbd top (docs/guide/monitoring.md#find-out-why-a-volume-is-slow). */
 #include <sys/ioctl.h>
 #include <unistd.h>
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Changes that may reduce a protection (docs/guide/protections.md). The manager lists the
+/* Changes that may reduce a protection (docs/reference/settings.md). The manager lists the
  * reductions, and these functions ask on a terminal. Without one, they warn and continue, unless a
  * reduction follows from something that the command line leaves out. That needs --yes. */
 #ifndef QBD_TOOLS_QBD_MANAGE_REDUCTION_H

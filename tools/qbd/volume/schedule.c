@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd schedule (docs/guide/schedules.md). */
+/* The command qbd schedule (docs/guide/backup.md). */
 #include "tools/qbd/volume/schedule.h"
 
 #include <errno.h>

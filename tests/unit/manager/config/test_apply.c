@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The configuration file is exported and applied (docs/guide/configuration.md). */
+/* The configuration file is exported and applied (docs/reference/settings.md). */
 #include "tests/lib/manager/cluster_rig.h"
 
 #include <inttypes.h>

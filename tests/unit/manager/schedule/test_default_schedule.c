@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The setting default-schedule protects every volume, and the status says which have a backup
- * (docs/guide/schedules.md#protect-all-volumes). */
+ * (docs/guide/backup.md#back-up-everything). */
 #include "tests/lib/manager/target_rig.h"
 
 #include <inttypes.h>

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* New volumes get their schedules from templates (docs/guide/schedules.md#protect-new-volumes). */
+/* New volumes get their schedules from templates
+ * (docs/guide/backup.md#share-a-schedule-through-a-template). */
 #include "tests/lib/manager/cluster_rig.h"
 
 #include <inttypes.h>

@@ -57,8 +57,8 @@ storageClass:
   # (docs/guide/kubernetes.md).
   parameters:
     replicas: 3  # Use 2 with two servers and a witness.
-  # A name makes the class encrypt its volumes (docs/guide/encryption.md#kubernetes). The key is the
-  # entry "key" of the Secret with this name in the namespace of each claim.
+  # A name makes the class encrypt its volumes (docs/guide/kubernetes.md#encrypt-the-claims).
+  # The key is the entry "key" of the Secret with this name in the namespace of each claim.
   encryptionSecret: ""
   # Without discard, the space of deleted files stays in use until you run fstrim.
   mountOptions: [discard]
@@ -102,7 +102,8 @@ healthMonitor:
 
 podFailover:
   # Fences a dead node, and deletes its pods so that they start on other nodes
-  # (docs/guide/kubernetes.md#when-a-node-dies). The controller may then read and delete all pods.
+  # (docs/guide/kubernetes-nodes.md#handle-a-dead-node).
+  # The controller may then read and delete all pods.
   enabled: true
 
 controller:
