@@ -36,6 +36,7 @@ static const char full_replica[] =
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
     "\"can_grow\":false},\"counters\":{\"drive_errors\":7,"
     "\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
+    "\"large_local_reads\":2,\"shared_reads\":1,"
     "\"served_entries\":4,\"repairs_open\":5,\"refused\":6,\"blocks_served\":7,"
     "\"bytes_resynced\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_reserved_bytes\":11,"
     "\"log_"
