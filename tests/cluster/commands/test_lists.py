@@ -7,7 +7,7 @@ import os
 import re
 
 from hosts import SMALL, Api, Host, refused
-from qbdtest import MIB, main, require, say, wait_until
+from qbdtest import MIB, main, require, run, say, wait_until
 
 ONE = "--replicas", 1
 
@@ -182,11 +182,30 @@ def restored_layouts(t):
     require(restore("coded", "two") == (2, True), "a missing host needs a warning")
 
 
+def one_handshake(a):
+    """The kernel lists a closed connection for a minute."""
+    server = a.node("manager")["client_address"]
+
+    def client_ports():
+        lines = run(["ss", "-Htan", f"( src {server} or dst {server} )"]).stdout.splitlines()
+        return {end for line in lines for end in line.split()[3:5]} - {server, "0.0.0.0:*"}
+
+    def count_connections():
+        before = client_ports()
+        a.qbd("volume", "show", "db")
+        return len(client_ports() - before)
+
+    # A daemon may connect at the same time.
+    counts = [count_connections() for _ in range(5)]
+    require(min(counts) <= 1, f"a command that only reads makes {counts} connections")
+
+
 def scenario(t):
     a = Host(t, "a")
     a.init("--class", "slow")
     a.qbd("disk", "add", a.disk(2), *SMALL, "--class", "fast")
     classes(a)
+    one_handshake(a)
     plain_words(a)
     top(t, a)
     script_with_token(t, a)

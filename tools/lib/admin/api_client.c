@@ -3,6 +3,7 @@
 #include "tools/lib/admin/api_client.h"
 
 #include <arpa/inet.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -15,6 +16,8 @@
 
 #define CONNECT_MS 3000u
 #define ANSWER_S 45L /* Longer than the manager's own limit for a request. */
+#define KEPT_IDLE_S 2L
+#define KEPT_LIFE_S 10L
 #define PROBE_MS 1500u
 #define WAIT_STEP_MS 50u
 #define RETRY_MS 100u
@@ -112,19 +115,54 @@ static CURLcode run_transfer(CURLM *pool, CURL *curl, const struct exchange *x,
     }
 }
 
+/* A TLS handshake costs far more than a request, so a command keeps the connections of its last
+ * call for the next one. Only one thread has them at a time. libcurl reuses a connection only with
+ * the same address, certificates and pinned keys. */
+static _Atomic(CURLM *) kept_pool;
+static _Atomic pid_t keeping_process;
+
+/* libcurl repeats a request if a kept connection ends, so a change needs a new connection. A
+ * service keeps none, because many idle services would use up the manager's connections. */
+static bool may_keep_connection(const struct api_client *c, const struct exchange *x)
+{
+    bool is_repeatable = strcmp(x->method, "GET") == 0;
+    if (!is_repeatable || !c->command || !c->tls_dir || c->renews)
+        return false;
+
+    /* A forked child must not use its parent's connections. */
+    pid_t keeper = 0;
+    return atomic_compare_exchange_strong(&keeping_process, &keeper, getpid()) ||
+           keeper == getpid();
+}
+
+static CURLcode perform_in(CURLM *pool, CURL *curl, const struct exchange *x,
+                           char error[CURL_ERROR_SIZE])
+{
+    if (curl_multi_add_handle(pool, curl) != CURLM_OK)
+        return CURLE_OUT_OF_MEMORY;
+
+    CURLcode result = run_transfer(pool, curl, x, error);
+    curl_multi_remove_handle(pool, curl);
+    return result;
+}
+
 static CURLcode perform(const struct api_client *c, CURL *curl, const struct exchange *x,
                         char error[CURL_ERROR_SIZE])
 {
-    CURLM *pool = c->pool ? c->pool : curl_multi_init();
-    CURLcode result = CURLE_OUT_OF_MEMORY;
+    if (c->pool)
+        return perform_in(c->pool, curl, x, error);
 
-    if (curl_multi_add_handle(pool, curl) == CURLM_OK) {
-        result = run_transfer(pool, curl, x, error);
-        curl_multi_remove_handle(pool, curl);
-    }
+    bool keeps = may_keep_connection(c, x);
+    CURLM *pool = keeps ? atomic_exchange(&kept_pool, NULL) : NULL;
+    if (!pool)
+        pool = curl_multi_init();
 
-    if (!c->pool)
-        curl_multi_cleanup(pool);
+    /* After a longer pause, a firewall may have forgotten the connection. */
+    curl_easy_setopt(curl, CURLOPT_MAXAGE_CONN, KEPT_IDLE_S);
+    curl_easy_setopt(curl, CURLOPT_MAXLIFETIME_CONN, KEPT_LIFE_S);
+    CURLcode result = perform_in(pool, curl, x, error);
+
+    curl_multi_cleanup(keeps ? atomic_exchange(&kept_pool, pool) : pool);
     return result;
 }
 
