@@ -79,12 +79,14 @@ WITH_CLIENTS = {key: CHANGED[key] for key in ("image", "imagePullSecrets", "node
 }
 
 # Wrong values, and a word of the message for each.
+NO_KEY = {"target": "s3://bucket", "noEncryption": True}
 MISTAKES = [
     ({"managers": MANAGERS}, "Set image"),
     ({"image": "a", "storage": {"capacity": "5Gi"}}, "capacity"),
     (REQUIRED | {"managers": ["192.0.2.11"]}, "managers"),
     (REQUIRED | {"monitoring": {"enabled": True}}, "outside cluster"),
     (IN_PODS | {"backup": {"schedule": {"at": "2am"}}}, "2am"),
+    (IN_PODS | {"backup": NO_KEY | {"schedule": {"at": "02:00 Europe/Berln"}}}, "Berln"),
     (IN_PODS | {"backup": {"schedule": {"every": "0d"}}}, "0d"),
     (IN_PODS | {"backup": {"schedule": {"keep": 365}}}, "keep"),
     (IN_PODS | {"backup": {"otherSchedules": {"none": {"every": "1h", "keep": 1}}}}, "none"),

@@ -27,9 +27,23 @@ The values `backup` as a file for `qbd config apply`. It is empty without a targ
 
 {{- $templates := dict }}
 {{- range $name, $schedule := merge (dict "backup" $b.schedule) $b.otherSchedules }}
+{{- include "qbd-csi.checkZone" ($schedule.at | default "") }}
 {{- $_ := set $templates $name (merge (deepCopy $shared) $schedule) }}
 {{- end }}
 {{- $settings := dict "default-schedule" "backup" }}
 {{- dict "version" 1 "templates" $templates "settings" $settings | toJson }}
+{{- end }}
+{{- end }}
+
+{{/*
+Refuses the time of a schedule if its zone does not exist. The managers would refuse all backups.
+dateInZone takes an unknown zone for UTC, and so it does with all zones if this system has none.
+*/}}
+{{- define "qbd-csi.checkZone" -}}
+{{- $zone := splitList " " . | rest | join "" }}
+{{- $hasZones := ne (dateInZone "MST" 0 "Europe/Berlin") "UTC" }}
+{{- $isUtc := regexMatch "^((Etc/)?(UTC|UCT|Universal|Zulu))?$" $zone }}
+{{- if and $hasZones (not $isUtc) (eq (dateInZone "MST" 0 $zone) "UTC") }}
+{{- fail (printf "There is no time zone %s. Use a name such as Europe/Berlin." $zone) }}
 {{- end }}
 {{- end }}
