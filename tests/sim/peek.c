@@ -70,23 +70,33 @@ struct volume *peek_volume(const struct frontend *f, uint64_t group)
     return catalog && catalog->lead->id == group ? catalog : NULL;
 }
 
-const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
+static const struct group_session *find_session(const struct volume *v, uint64_t group)
 {
-    const struct volume *v = peek_volume(f, group);
     if (!v || v->lead->id == group)
-        return v ? v->lead->proposer : NULL;
+        return v ? v->lead : NULL;
     list_for_each(l, &v->further_groups.open) {
         const struct group_session *g = container_of(l, struct further_group, open_link)->session;
         if (g->id == group && session_has_begun(g))
-            return g->proposer;
+            return g;
     }
     return NULL;
 }
 
-bool peek_is_assigning_slots(const struct frontend *f, uint64_t group)
+const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
+{
+    const struct group_session *g = find_session(peek_volume(f, group), group);
+    return g ? g->proposer : NULL;
+}
+
+bool peek_is_assigning_slot(const struct frontend *f, uint64_t group, uint64_t slot)
 {
     const struct volume *v = peek_volume(f, group);
-    return v && v->pumping;
+    const struct group_session *g = find_session(v, group);
+    if (!g || !v->pumping)
+        return false;
+
+    /* The pump also sends chained entries that got their slots earlier. */
+    return list_empty(&g->writes.inflight) || write_of(g->writes.inflight.prev)->slot != slot;
 }
 
 bool peek_takes_for_lost(const struct frontend *manager, const struct uuid *disk)

@@ -21,7 +21,7 @@ struct volume *peek_volume(const struct frontend *f, uint64_t group);
 const struct proposer *peek_proposer(const struct frontend *f, uint64_t group);
 /* The replica must be ready. */
 bool peek_has_quarantined(const struct machine *n);
-bool peek_is_assigning_slots(const struct frontend *f, uint64_t group);
+bool peek_is_assigning_slot(const struct frontend *f, uint64_t group, uint64_t slot);
 
 /* Returns true if the manager leads, and takes the disk for lost or removed. */
 bool peek_takes_for_lost(const struct frontend *manager, const struct uuid *disk);

@@ -62,7 +62,7 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
     if (!p || p->state != PROPOSER_SERVING || !ballot_equal(&p->ballot, ballot) ||
         p->next != e->f.slot + 1)
         return;
-    if (!peek_is_assigning_slots(frontend_at(grp, host), grp->id))
+    if (!peek_is_assigning_slot(frontend_at(grp, host), grp->id, e->f.slot))
         return; /* The entry has waited for the socket, and the credits have changed. */
     const struct ck_ballot *b = ck_ballot(grp, ballot);
     if (e->f.slot < b->next_at_open)
