@@ -428,7 +428,7 @@ static const char *is_removed(struct daemon *d)
     if (!json_is_true(
             json_object_get(operator_ask(s, NULL, "POST /v1/disks/%s/%s", id, verb), "done")))
         return "the command that empties it does not end";
-    if (!operator_ask(s, NULL, "DELETE /v1/disks/%s", id))
+    if (!operator_remove_disk(s, id))
         return "it cannot be removed";
     return operator_sees_problem(s, "subject", d->node.name) ? "its problem outlasts its removal"
                                                              : NULL;

@@ -260,6 +260,8 @@ struct user_volume *operator_create_now(struct managed *s, unsigned filled_block
 bool operator_sees_problem(struct managed *s, const char *key, const char *value);
 /* Sets the settings of the simulation. Returns false if the request failed. */
 bool operator_configure(struct managed *s);
+/* Removes a disk that is dead or empty. Returns false if the leader refuses. */
+bool operator_remove_disk(struct managed *s, const char *id);
 /* Does what the status advises: removes lost disks and orphans, and ends drains and maintenance. */
 void operator_clean_up(struct managed *s);
 

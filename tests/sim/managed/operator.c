@@ -371,6 +371,20 @@ static bool several_destroyed_disks_vote(struct managed *s)
     return false;
 }
 
+bool operator_remove_disk(struct managed *s, const char *id)
+{
+    struct operator_call call = operator_send(s, NULL, "DELETE /v1/disks/%s", id);
+    managed_wait(s, call.done, 10 * NS_PER_S);
+    if (!*call.done)
+        return false;
+
+    /* V7: the leader has never heard the disk, and knows only that it had a former member. */
+    const char *refusal = json_text(json_object_get(call.response->json, "error"), "message");
+    if (EXEMPT(operator_decides, strstr(refusal, "became silent before they were verified")))
+        return operator_ask(s, NULL, "DELETE /v1/disks/%s?force", id);
+    return call.response->status == 200;
+}
+
 static void clean_up_disk(struct managed *s, json_t *disk)
 {
     const char *id = json_text_or(disk, "id", ""), *state = json_text_or(disk, "state", "");
@@ -382,7 +396,7 @@ static void clean_up_disk(struct managed *s, json_t *disk)
         if (EXEMPT(operator_decides, several_destroyed_disks_vote(s) &&
                                          operator_sees_problem(s, "code", "healing_paused")))
             operator_ask(s, NULL, "POST /v1/disks/%s/lost", id);
-        operator_ask(s, NULL, "DELETE /v1/disks/%s", id);
+        operator_remove_disk(s, id);
     } else if (strcmp(state, "up") != 0) {
         /* EXEMPT(no_place) */
         operator_ask(s, NULL, "DELETE /v1/disks/%s/drain", id);
