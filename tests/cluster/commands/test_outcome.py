@@ -11,6 +11,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import threading
 import tempfile
 import uuid
 
@@ -75,7 +76,7 @@ def impostor(t, c, name, key):
 
 
 def relay_unless_patch(c, plain):
-    """Relays one connection. Returns False after it has dropped the reply to a PATCH."""
+    """Relays one connection, but ends it in place of the reply to a PATCH."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(f"{c.dir}/tls/server-cert.pem", f"{c.dir}/tls/server-key.pem")
     manager, request = connect_tls(c.dir, c.node("manager-1")["client_address"]), b""
@@ -85,10 +86,9 @@ def relay_unless_patch(c, plain):
             source = select.select([client, manager], [], [])[0][0]
             data = source.recv(65536)
             if not data or (source is manager and request.startswith(b"PATCH")):
-                return not data
+                return
             request = request or data
             (manager if source is client else client).sendall(data)
-    return True
 
 
 def resize_with_late_failure(t, c):
@@ -99,8 +99,11 @@ def resize_with_late_failure(t, c):
             stderr=subprocess.PIPE,
             text=True,
         )
-        while relay_unless_patch(c, server.accept()[0]):
-            pass
+        # The command keeps its connection for reading while it sends the change on another.
+        while command.poll() is None:
+            if select.select([server], [], [], 0.1)[0]:
+                arguments = c, server.accept()[0]
+                threading.Thread(target=relay_unless_patch, args=arguments, daemon=True).start()
     stderr = command.communicate(timeout=30 * SCALE)[1]
     message = fails(
         subprocess.CompletedProcess(command.args, command.returncode, "", stderr),
