@@ -33,7 +33,9 @@ class Proxy(http.server.BaseHTTPRequestHandler):
             data = self.first_page(data)
         self.server.requests.append((self.command, self.path))
         n = len(self.server.requests)
-        self.send_response(503 if n % 7 == 3 else status)
+        if n % 7 == 3:
+            status, data = 503, b""  # qbd does not repeat a request whose error is huge.
+        self.send_response(status)
         self.send_header("Content-Length", len(data))
         self.end_headers()
         self.wfile.write(data[: len(data) // 2] if n % 7 == 6 else data)
@@ -90,7 +92,8 @@ def prune_over_a_bad_link(t, minio):
     server, variables = start_proxy(t, minio)
     refused(without_cluster("list", TARGET, **variables | {"AWS_CA_BUNDLE": ""}), "AWS_CA_BUNDLE")
     result = without_cluster("prune", TARGET, "--keep=1", "-y", "--json", check=True, **variables)
-    require(json.loads(result.stdout)["freed_bytes"] > 0, result)
+    pruned = json.loads(result.stdout)
+    require(pruned["freed_bytes"] > 0 and pruned["kept"] == 1, result)
     require(any("start-after" in path for _, path in server.requests), "there was one page")
     again = without_cluster("prune", TARGET, "--keep=1", "--json", check=True)
     require(json.loads(again.stdout)["freed_bytes"] == 0, f"a page was lost: {again}")
