@@ -14,11 +14,20 @@
 
 #include "base/io/shared_pool.h"
 
+#ifndef MADV_COLLAPSE
+#define MADV_COLLAPSE 25 /* Linux 6.1 has it, and the C library of Debian 12 lacks the name. */
+#endif
+
 /* With these seals, the peer cannot make an access to the mapping raise SIGBUS. */
 #define SEALS (F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL)
 
+/* A read into small pages needs a segment of the drive's request for each. The memory is therefore
+ * allocated and discarded in chunks, which become huge pages where the kernel allows that. */
+#define CHUNK_BYTES ((size_t)2 << 20)
+
 struct mapping {
     struct shared_memory memory;
+    uint32_t allocated_bytes[SHARED_MEMORY_MAX_BYTES / CHUNK_BYTES];
     int fd; /* -1 at the connecting end, which neither allocates nor discards. */
 };
 
@@ -36,14 +45,31 @@ static struct mapping *mapping_of(struct shared_memory *m)
 
 static int memory_allocate(struct shared_memory *m, size_t off, size_t len)
 {
-    return fallocate(mapping_of(m)->fd, 0, (off_t)off, (off_t)len) < 0 ? -errno : 0;
+    size_t chunk = off / CHUNK_BYTES, start = chunk * CHUNK_BYTES;
+    uint32_t *allocated_bytes = &mapping_of(m)->allocated_bytes[chunk];
+    assert(off + len <= start + CHUNK_BYTES);
+
+    if (*allocated_bytes == 0) {
+        if (fallocate(mapping_of(m)->fd, 0, (off_t)start, CHUNK_BYTES) < 0)
+            return -errno;
+        (void)madvise(m->data + start, CHUNK_BYTES, MADV_COLLAPSE);
+    }
+
+    *allocated_bytes += (uint32_t)len;
+    return 0;
 }
 
-/* MADV_REMOVE would fail, because the daemons lock their memory. */
+/* MADV_REMOVE would fail, because the daemons lock their memory. The first 4 KiB always stay. */
 static void memory_discard(struct shared_memory *m, size_t off, size_t len)
 {
+    size_t chunk = off / CHUNK_BYTES;
+    mapping_of(m)->allocated_bytes[chunk] -= (uint32_t)len;
+    if (mapping_of(m)->allocated_bytes[chunk] > 0)
+        return;
+
+    size_t start = max_u64(chunk * CHUNK_BYTES, BLOCK_SIZE), end = (chunk + 1) * CHUNK_BYTES;
     int mode = FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE;
-    (void)fallocate(mapping_of(m)->fd, mode, (off_t)off, (off_t)len);
+    (void)fallocate(mapping_of(m)->fd, mode, (off_t)start, (off_t)(end - start));
 }
 
 static void memory_close(struct shared_memory *m)
@@ -54,11 +80,33 @@ static void memory_close(struct shared_memory *m)
     free(mapping_of(m));
 }
 
+/* A huge page needs an aligned address, so the file is mapped into a larger reserved range. */
+static void *map_aligned(int fd, size_t size_bytes)
+{
+    size_t range_bytes = size_bytes + CHUNK_BYTES;
+    uint8_t *range = mmap(NULL, range_bytes, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (range == MAP_FAILED)
+        return MAP_FAILED;
+
+    size_t before = (CHUNK_BYTES - (uintptr_t)range % CHUNK_BYTES) % CHUNK_BYTES;
+    void *data =
+        mmap(range + before, size_bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_FIXED, fd, 0);
+    if (data == MAP_FAILED) {
+        munmap(range, range_bytes);
+        return MAP_FAILED;
+    }
+
+    if (before > 0)
+        munmap(range, before);
+    munmap(range + before + size_bytes, CHUNK_BYTES - before);
+    return data;
+}
+
 /* Returns NULL on failure. The mapping does not own the descriptor yet. */
 static struct mapping *mapping_new(int fd, size_t size_bytes)
 {
     static const struct shared_memory_ops ops = {memory_allocate, memory_discard, memory_close};
-    void *data = mmap(NULL, size_bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *data = map_aligned(fd, size_bytes);
     if (data == MAP_FAILED)
         return NULL;
 
