@@ -88,8 +88,7 @@ const struct property property_table[] = {
 
     {"claim-options", "claim_options", PROPERTY_TEXT,
      .traits = PROPERTY_CHANGES | PROPERTY_OF_CLAIM, .noun = "list of the claim's options",
-     .rule = "KEY=VALUE pairs with commas between them", .is_valid_text = claim_options_are_valid,
-     .key_help = "The CSI driver sets them, for qbd volume claim"},
+     .rule = "KEY=VALUE pairs with commas between them", .is_valid_text = claim_options_are_valid},
 
     {"schedule", "schedule", PROPERTY_TEXT,
      .traits = AT_ANY_CREATION | PROPERTY_IN_STORAGE_CLASS | PROPERTY_AT_RESTORE,
