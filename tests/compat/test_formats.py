@@ -27,6 +27,7 @@ NARROWED = {"label.rollback_state: uint8_t at 237": "label.rollback_state: 6 bit
 
 JSON_TYPES = {bool: "boolean", int: "integer", str: "string", dict: "object", list: "array"}
 KINDS_WITHOUT_TABLE = {"events", "client-events", "health-events", "schedule-events", "capacity"}
+KINDS_WITHOUT_TABLE |= {"copy"}  # It has only the serial number of the managers' copies.
 
 
 def changed_layouts(t):
@@ -40,11 +41,14 @@ def changed_layouts(t):
 
 
 def changed_messages():
-    """Messages are not stored, so only the last release counts."""
-    frames = lzma.decompress((releases()[-1] / "messages.xz").read_bytes())
-    r = subprocess.run([MESSAGES, "check"], input=frames, capture_output=True)
-    if r.returncode:
-        yield r.stderr.decode()
+    """Only the last release has frames, and a commit that is released also has its own."""
+    paths = sorted(HERE.glob("*/messages.xz"))
+    require(paths, f"{HERE} has no frames")
+    for path in paths:
+        frames = lzma.decompress(path.read_bytes())
+        r = subprocess.run([MESSAGES, "check"], input=frames, capture_output=True)
+        if r.returncode:
+            yield f"{path}: {r.stderr.decode()}"
 
 
 def stored_records(release):

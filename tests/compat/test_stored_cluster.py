@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """This build starts the stored cluster of every release, and finds the known contents.
 
-That covers the disks, the catalog, the daemons' state files, the certificates, the backups and the
-mirrors.
+That covers the disks, the catalog, the daemons' state files, the certificates, the jobs, the
+backups and the mirrors.
 """
 import json
 import os
@@ -15,6 +15,7 @@ from hosts import loopback_address
 from qbdtest import eventually, main, require, say, wait_until
 from samples import connect_sites, releases, require_contents, wait_for_round
 from sessions import Browser
+from wire import replicas_of
 
 
 def unpack(c, archive):
@@ -62,15 +63,40 @@ def check_output(c, command, known):
     require(includes(found, known), f"qbd {command} prints {found}\nbut must include {known}")
 
 
+def check_reply(c, path, known):
+    _, found = c.call("GET", path)
+    require(includes(json.loads(found), known), f"{path} has {found}\nbut must include {known}")
+
+
 def check_catalog(c, known):
     for command, output in known["output"].items():
         eventually(lambda: check_output(c, command, output))
+    for path, reply in known.get("api", {}).items():
+        eventually(lambda: check_reply(c, path, reply), 60)
+    for volume, digests in known.get("after_jobs", {}).items():
+        require_contents(uri(c, volume), digests)
     context = ssl.create_default_context(cafile=f"{c.dir}/tls/ca-cert.pem")
     context.check_hostname = False
     browser = Browser(f"https://{c.node('manager-1')['client_address']}/", context)
     browser.but(Authorization=f"Bearer {known['token']}").expect(200, "GET", "/v1/volumes")
     for name, password in known["logins"].items():
         browser.log_in(name, password)
+
+
+def check_saved_cluster(t, c, known):
+    """The target `encrypted` alone brings the configuration and the volumes to a new cluster."""
+    new = t.cluster(f"{pathlib.Path(c.dir).name}-restored")
+    new.small()
+    new.tool("volume", "delete", "vol0", "--now", "--yes")
+    key = f"{c.dir}/backup.key"
+    new.tool("backup", "restore", f"{c.dir}/encrypted", "--all", "--key-file", key, "--yes")
+
+    found, config = json.loads(new.tool("config", "export").stdout), known["saved"]["config"]
+    require(includes(found, config), f"the cluster has {found}\nbut must include {config}")
+    for snapshot in known["saved"]["snapshots"]:
+        require_contents(uri(new, snapshot.split("@")[0]), known["contents"][snapshot])
+    new.end()
+    say("the saved configuration makes a new cluster")
 
 
 def check_backups(c, known):
@@ -94,6 +120,8 @@ def check_mirrors(t, c, release, known):
     site.start()
     connect_sites(c, site)
     wait_for_round(site, "sent")
+    for command, output in known.get("site_output", {}).items():
+        eventually(lambda: check_output(site, command, output))
     site.tool("cluster", "upgrade")  # The clone of a last round is a job, which needs level 3.
     site.tool("volume", "clone", "sent", "drill")
     require_contents(uri(site, "drill"), known["contents"]["sent"])
@@ -113,6 +141,12 @@ def check_release(t, release):
     for name in c.names():
         if name != known["starts_last"]:
             c.restart(name)
+
+    # From format level 3 on, unpacked files would wait for a proof from the disk that starts last.
+    if known.get("notices_copies"):
+        for number, replica in enumerate(replicas_of(c.dir), 1):
+            if f"replica-{number}" != known["starts_last"]:
+                replica.trust_copy()
     check_contents(c, known)
     say("the volumes and snapshots have their contents")
     c.start()
@@ -121,6 +155,9 @@ def check_release(t, release):
     for volume in {export.split("+")[0] for export in known["contents"] if "@" not in export}:
         wait_until(f"{volume} is healthy", lambda: c.status(volume)["health"] == "healthy", 60)
         c.require_clean_scrub(volume)
+    if "saved" in known:
+        check_saved_cluster(t, c, known)
+        c.tool("schedule", "resume", "--all")
     check_backups(c, known)
     say("the backups have their contents")
     if "mirrors" in known:

@@ -181,7 +181,7 @@ set(rows
   "cluster/pause                full     -        -     35"
   "cluster/*                    full     -        -     25"
   "compat/formats               quick    -        -     1"
-  "compat/stored_cluster        full     -        -     25"
+  "compat/stored_cluster        full     -        -     50"
   "compat/mirror_*              nightly  -        -     90"
   "compat/upgrade_*             nightly  -        -     300"
   "chaos/short                  full     -        -     150"

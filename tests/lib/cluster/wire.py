@@ -18,6 +18,7 @@ with open(os.path.join(os.path.dirname(__file__), "../../../base/util/version.h"
 HELLO, REFUSED, QUERY, QUERY_ACK = 1, 2, 16, 17
 OPEN, ACCEPT, ACCEPTED, BEAT, BEAT_ACK, RELEASE = 23, 26, 27, 28, 29, 30
 CREATE, CREATED, STATUS, STATUS_REPLY, DONE, MEMBER_ORDER = 80, 81, 82, 83, 86, 104
+TRUST, ROLE_TOOL, SHARDS_MAX = 90, 3, 16
 ROLE_MANAGER, ENTRY_WRITE, MEMBER_DROP, MEMBERS_MAX, LEVEL = 4, 1, 1, 7, 3
 INVENTORY, INVENTORY_REPLY, ROW_LABEL_OFFSET = 98, 99, 408
 HEADER = struct.Struct("<4sIHHIIIQQ16s24s")
@@ -80,13 +81,13 @@ class Replica:
         crc = crc32c(HEADER.pack(b"QBD1", 0, *fields))
         return HEADER.pack(b"QBD1", crc, *fields) + body + payload
 
-    def connect(self):
+    def connect(self, role=ROLE_MANAGER):
         s = connect_tls(self.root, self.address)
         s.settimeout(120)
         with s:
             stream = s.makefile("rwb")
         hello = struct.pack(
-            "<IIHHI16s16s64s", VERSION, ROLE_MANAGER, LEVEL, LEVEL, 0, self.cluster, b"", b"test"
+            "<IIHHI16s16s64s", VERSION, role, LEVEL, LEVEL, 0, self.cluster, b"", b"test"
         )
         self.call(stream, [self.frame(HELLO, 0, hello)], HELLO)
         return stream
@@ -141,6 +142,12 @@ class Replica:
     def drop_groups(self, groups):
         order = struct.pack("<II16s", MEMBER_DROP, 0, self.identity)
         self.for_each(groups, (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))
+
+    def trust_copy(self):
+        """Does what `qbd disk adopt --trust-copy` does on a host. The groups reach every shard."""
+        with self.connect(ROLE_TOOL) as stream:
+            for group in range(1, SHARDS_MAX + 1):
+                self.call(stream, [self.frame(TRUST, group)], DONE)
 
     def inventory(self):
         with self.connect() as stream:
