@@ -523,20 +523,23 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
 }
 
 /* Half of the process's descriptor limit stays reserved for essential uses. */
-int uring_open_cached(int dir_fd, const char *name, int fd)
+bool uring_descriptor_is_spare(int fd)
 {
     struct rlimit limit;
+    return getrlimit(RLIMIT_NOFILE, &limit) == 0 && (rlim_t)fd < limit.rlim_cur / 2;
+}
+
+int uring_open_cached(int dir_fd, const char *name, int fd)
+{
     struct stat direct, cached;
     int got = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (got < 0)
         return -1;
 
-    bool has_spare_descriptor =
-        getrlimit(RLIMIT_NOFILE, &limit) == 0 && (rlim_t)got < limit.rlim_cur / 2;
-
     /* The name may lead to another file by now. */
-    bool is_usable = has_spare_descriptor && fstat(fd, &direct) == 0 && fstat(got, &cached) == 0 &&
-                     direct.st_dev == cached.st_dev && direct.st_ino == cached.st_ino;
+    bool is_usable = uring_descriptor_is_spare(got) && fstat(fd, &direct) == 0 &&
+                     fstat(got, &cached) == 0 && direct.st_dev == cached.st_dev &&
+                     direct.st_ino == cached.st_ino;
     if (!is_usable) {
         close(got);
         return -1;

@@ -120,6 +120,8 @@ void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, u
                            struct io_op *op);
 void uring_dev_read_if_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                               struct io_op *op);
+/* Returns true if an optional use may keep this new descriptor. */
+bool uring_descriptor_is_spare(int fd);
 void uring_dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                            const struct buf *gaps, struct io_op *op);
 void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
