@@ -7,18 +7,27 @@
 
 #define NODE_FSTAB "/run/node-etc/fstab"
 
-/* Returns the file system of the node's fstab that should hold a path, or NULL. The mount point
+/* Returns the file system of the node's fstab that should hold a path, or NULL. The mount
  * `below` and deeper ones do not count, unless it is NULL. */
-static const char *find_wanted(const struct mount_table *fstab, const char *path, const char *below)
+static const struct mount *find_wanted(const struct mount_table *fstab, const char *path,
+                                       const struct mount *below)
 {
-    const char *best = NULL;
+    const struct mount *best = NULL;
     for (const struct mount *m = fstab->all; m < fstab->all + fstab->n; m++) {
         size_t len = strlen(m->point);
-        bool is_better = (!best || len > strlen(best)) && (!below || len < strlen(below));
+        bool is_better =
+            (!best || len > strlen(best->point)) && (!below || len < strlen(below->point));
         if (len > 1 && is_better && mount_point_holds(m->point, path))
-            best = m->point;
+            best = m;
     }
     return best;
+}
+
+/* Returns the rest of a path that the mount holds. It is empty or begins with a slash. */
+static const char *path_below(const struct mount *m, const char *path)
+{
+    size_t len = m ? strlen(m->point) : 0;
+    return path + len - (len > 0 && m->point[len - 1] == '/');
 }
 
 static bool ends_with(const char *text, const char *end)
@@ -26,22 +35,52 @@ static bool ends_with(const char *text, const char *end)
     return strlen(text) >= strlen(end) && strcmp(text + strlen(text) - strlen(end), end) == 0;
 }
 
-const char *pod_find_missing_mount(const struct mount_table *fstab, const char *node_dir,
-                                   const char *mounted_root)
+/* A bind mount and a subvolume begin below the top of their file system. Returns true if the
+ * directory is at the place that such a line of fstab names. `rest` is its path in that mount. */
+static bool is_in_named_directory(const struct mount *wanted, const char *rest,
+                                  const struct mount *actual)
 {
-    const char *wanted = find_wanted(fstab, node_dir, NULL);
+    const char *subvolume = strstr(wanted->options, "subvol=");
+    const char *top = subvolume ? subvolume + strlen("subvol=") : wanted->source;
+    bool binds =
+        mount_has_option(wanted->options, "bind") || mount_has_option(wanted->options, "rbind");
+    if (!subvolume && !binds)
+        return false;
+
+    top += strspn(top, "/");
+    size_t len = subvolume ? strcspn(top, ",") : strlen(top);
+    len -= len > 0 && top[len - 1] == '/';
+    char path[2 * PATH_MAX];
+    snprintf(path, sizeof path, "/%.*s%s", (int)len, top, rest);
+
+    if (subvolume)
+        return strcmp(actual->type, "btrfs") == 0 && strcmp(actual->root, path) == 0;
+    return ends_with(path, actual->root);
+}
+
+const char *pod_find_missing_mount(const struct mount_table *fstab, const char *node_dir,
+                                   const struct mount *actual)
+{
+    const struct mount *wanted = find_wanted(fstab, node_dir, NULL);
     if (!wanted)
         return NULL;
 
     /* Without the mount, the directory is on one of the file systems above it. Its path in that
      * file system is then longer than it could be in the wanted one. */
-    for (const char *above = wanted; above;) {
+    bool may_be_above = false;
+    for (const struct mount *above = wanted; above;) {
         above = find_wanted(fstab, node_dir, above);
-        size_t len = above ? strlen(above) - ends_with(above, "/") : 0;
-        if (ends_with(mounted_root, node_dir + len))
-            return wanted;
+        const char *rest = path_below(above, node_dir);
+        may_be_above |= ends_with(actual->root, rest);
+
+        /* A bind mount whose source ends like its mount point looks the same without the mount. */
+        if (strcmp(actual->root, rest) == 0 && !strstr(wanted->options, "subvol="))
+            return wanted->point;
     }
-    return NULL;
+
+    bool is_mounted =
+        !may_be_above || is_in_named_directory(wanted, path_below(wanted, node_dir), actual);
+    return is_mounted ? NULL : wanted->point;
 }
 
 int pod_check_mounted(const char *dir, struct why *why)
@@ -51,7 +90,7 @@ int pod_check_mounted(const char *dir, struct why *why)
     MOUNT_TABLE mounts = mount_table_read(MOUNT_TABLE_PATH);
     const struct mount *m = mount_table_find(&mounts, dir);
 
-    const char *missing = node_dir && m ? pod_find_missing_mount(&fstab, node_dir, m->root) : NULL;
+    const char *missing = node_dir && m ? pod_find_missing_mount(&fstab, node_dir, m) : NULL;
     if (!missing)
         return 0;
     return why_set(

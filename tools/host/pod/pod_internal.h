@@ -73,9 +73,9 @@ MUST_USE int pod_publish_metrics_token(struct pod *p, const struct host *h, stru
 /* Fails if the node's fstab has a file system for the data directory that is not mounted. */
 MUST_USE int pod_check_mounted(const char *dir, struct why *why);
 /* Returns the mount point of that file system, or NULL. `node_dir` is the directory's path on the
- * node, and `mounted_root` its path in the file system on which it really is. */
+ * node, and `actual` the mount that gives it to the pod. */
 const char *pod_find_missing_mount(const struct mount_table *fstab, const char *node_dir,
-                                   const char *mounted_root);
+                                   const struct mount *actual);
 /* Fails if a provider may replace a storage node, unless the user has accepted that. */
 MUST_USE int pod_check_founding(struct pod *p, struct why *why);
 /* Makes the node's zone the rack of a new host. */
