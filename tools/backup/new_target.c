@@ -4,10 +4,12 @@
 
 #include <libgen.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "base/daemon/checks.h"
 #include "base/input/mount_table.h"
 #include "base/input/secret.h"
+#include "base/util/file.h"
 #include "tools/backup/known_targets.h"
 #include "tools/host/setup/data_dir.h"
 
@@ -93,10 +95,40 @@ static int check_encryption_is_chosen(const struct backup_request *rq, struct wh
                    rq->target);
 }
 
+/* The directory of a disk has a superblock, and a write-ahead log for each of its shards. */
+static bool is_disk(const char *dir)
+{
+    json_auto_t *superblock = json_sprintf("%s/superblock", dir);
+    if (!superblock || access(json_string_value(superblock), F_OK) < 0)
+        return false;
+
+    bool has_log = false;
+    FILE_WALK w = file_walk("%s", dir);
+    while (file_walk_next(&w))
+        has_log |= strncmp(w.name, "wal", 3) == 0;
+    return has_log;
+}
+
+/* Such backups would be lost with the data that they protect, and would take the disk's space. */
+static int check_outside_disks(struct target_name path, struct why *why)
+{
+    for (char *end = path.s + strlen(path.s); end && end > path.s; end = strrchr(path.s, '/')) {
+        *end = '\0';
+        if (is_disk(path.s))
+            return why_set(why,
+                           "%s is a disk of qbd, so backups in it would be lost with that disk; "
+                           "choose a target on another drive or machine",
+                           path.s);
+    }
+    return 0;
+}
+
 static int check_directory(const struct cluster_handle *c, const char *target, struct why *why)
 {
     struct target_name path = known_targets_name(target);
     if (new_target_check_name(target, why) < 0 || data_dir_check_mounted(path.s, why) < 0)
+        return -1;
+    if (check_outside_disks(path, why) < 0)
         return -1;
     return check_lasts(c, path.s, why);
 }

@@ -82,6 +82,14 @@ def names(t, c):
     require(not schedule_error(c, spaced[0]), "the existing target was refused")
 
 
+def a_disk_of_the_cluster(c):
+    disk = os.path.dirname(glob.glob(f"{c.dir}/**/superblock", recursive=True)[0])
+    before = sorted(os.listdir(disk))
+    for target in f"{disk}/backups", f"{disk}/extents/backups":
+        refused(create(c, target, "--force"), "is a disk of qbd")
+    require(sorted(os.listdir(disk)) == before, os.listdir(disk))
+
+
 def a_share_of_fstab(t, c):
     share = t.path("share")
     os.mkdir(share)
@@ -270,6 +278,7 @@ def scenario(t):
     for step in names, a_share_of_fstab, a_share_that_had_backups, a_share_that_vanishes, a_pod:
         say(step.__name__)
         step(t, c)
+    a_disk_of_the_cluster(c)
     encryption_is_a_choice(c, s3, key)
     the_managers_settings(c, key)
     a_target_cannot_end_its_encryption(t, c, key)
