@@ -126,6 +126,15 @@ static bool check_origin(struct list_order *o, const struct managed_volume *v)
         return false;
     }
 
+    /* The status warns of such a volume, but would call its clone healthy. */
+    if ((actions & ACTION_SNAPSHOT) && label_has_half_rollback(managed_label(v))) {
+        operation_fail(&o->op, 409, "refused",
+                       "volume %s cannot be cloned, because its rollback was canceled before the "
+                       "end; clone a snapshot, roll it back again, or " DO_ACCEPT_ROLLBACK,
+                       managed_name(v), managed_name(v), v->id);
+        return false;
+    }
+
     /* A new snapshot needs all parts of the volume. */
     if (rule_has_majority(&v->first, 0) &&
         !((actions & ACTION_SNAPSHOT) && rule_find_stalled_further(v)))

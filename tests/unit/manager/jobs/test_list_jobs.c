@@ -582,8 +582,17 @@ TEST(half_a_single_rollback_has_an_event_and_is_not_healthy)
     ask("POST " ROLLBACK " {'snapshot':'old','trial':true}", db);
     pass_s(10);
     expect_only("rollback_incomplete");
+
+    /* A clone of the present contents would look healthy. */
+    json_auto_t *clone =
+        json_sprintf("POST /v1/clones {'volume_ids':['%" PRIu64 "'],'names':['half']}", db);
+    const json_t *refusal =
+        json_object_get(ask_manager(leader(), json_string_value(clone)), "error");
+    assert_non_null(strstr(json_text(refusal, "message"), "its rollback was canceled"));
+
     ask("DELETE " ROLLBACK "?force", db);
     expect_healthy();
+    ask("%s", json_string_value(clone));
 }
 
 /* ---- clones ---- */
