@@ -12,6 +12,7 @@
 #define FINDING_RENEWAL "renewal"  /* Why the certificate cannot be renewed. */
 #define FINDING_KEY "operator_key" /* Why the operator key cannot be installed. */
 #define FINDING_BOOK "book"        /* Why a client host cannot confirm its address book. */
+#define FINDING_VALUES "values"    /* Why the values of the Helm chart are not in effect. */
 #define FINDING_ADDRESS "address"  /* The configured address, while the daemon uses another one. */
 #define FINDING_MOVED "moved"      /* True for FINDING_MOVED_S after its address has changed. */
 /* An object whose keys are the addresses of the disks that accept a connection, and then do not
@@ -27,6 +28,8 @@
 #define FINDING_PATHS_MAX 256u
 /* No manager polls the front end of a client host. It leaves this file for the host's reporter. */
 #define FINDINGS_FILE "findings.json"
+/* The agent of a storage pod leaves this file in the host directory, with FINDING_VALUES. */
+#define FINDINGS_POD_FILE "pod-findings.json"
 
 struct book;
 

@@ -17,7 +17,7 @@ struct target_copy {
     json_t *saved;   /* The document at the start of the last job, or NULL after a failure. */
     struct backup_job *job;
     uint64_t retry_ns;
-    bool has_failed;
+    struct why failure; /* Of the last job, or "". */
 };
 
 struct target_copies {
@@ -76,17 +76,18 @@ static void follow_schedules(struct manager *m, struct target_copies *all)
 static void take_outcome(struct manager *m, struct target_copy *copy)
 {
     bool has_failed = copy->job->state != BACKUP_DONE;
-    if (has_failed && !copy->has_failed)
+    if (has_failed && !*copy->failure.text)
         log_warning("cannot save the configuration in %s: %s", json_text(copy->request, "target"),
                     copy->job->why.text);
 
+    copy->failure.text[0] = '\0';
     if (has_failed) {
+        why_set(&copy->failure, "%s (%s)", json_text(copy->request, "target"), copy->job->why.text);
         json_decref(copy->saved);
         copy->saved = NULL;
         copy->retry_ns = manager_now(m) + RETRY_NS;
     }
 
-    copy->has_failed = has_failed;
     backup_job_release(&m->scheduler->jobs, copy->job);
     copy->job = NULL;
 }
@@ -107,10 +108,13 @@ void target_copies_tick(struct manager *m)
         return;
 
     follow_schedules(m, all);
+    m->scheduler->config_error.text[0] = '\0';
     json_auto_t *document = all->n > 0 ? config_export_with_identities(m) : NULL;
     for (struct target_copy *copy = all->at; copy < all->at + all->n; copy++) {
         if (copy->job && backup_job_has_ended(copy->job))
             take_outcome(m, copy);
+        if (*copy->failure.text)
+            m->scheduler->config_error = copy->failure;
         if (copy->job || manager_now(m) < copy->retry_ns || json_equal(copy->saved, document))
             continue;
 

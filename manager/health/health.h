@@ -125,6 +125,7 @@ struct health_input {
     const struct health_schedule *faults;
     uint32_t n_faults;
     const char *expiry_error; /* Why the backups of a destroyed volume stay, or NULL. */
+    const char *config_error; /* A target that lacks the configuration and the cause, or NULL. */
     bool expects_backups;     /* The default schedule has a target. */
     struct host_reports host_reports;
     json_t *late_hosts;   /* The names of the storage hosts that may lack a removal. */

@@ -248,6 +248,13 @@ static void check_host_report(const struct health_input *in, const struct host_r
                      "this host cannot install its operator key, so its daemons may still have an "
                      "operator's rights: %s",
                      report->key);
+
+    if (*report->values)
+        problems_add(p, HEALTH_WARNING, "values_refused", host,
+                     "Correct the values `backup`, and upgrade the release of the chart. Until "
+                     "then, claims may get no backups.",
+                     "the backups in the values of the Helm chart are not in effect: %s",
+                     report->values);
 }
 
 /* Only the report of the disk's own host counts. */

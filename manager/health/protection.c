@@ -40,6 +40,11 @@ struct schedule_counts health_check_schedules(const struct health_input *in, str
                      "Remove the cause. The manager tries again by itself.",
                      "the expired backups of a destroyed volume cannot be deleted: %s",
                      in->expiry_error);
+    if (in->config_error)
+        problems_add(p, HEALTH_WARNING, "config_not_saved", "",
+                     "Remove the cause. The manager tries again each minute. Until then, a restore "
+                     "of the cluster may lack the latest changes.",
+                     "the configuration cannot be saved in %s", in->config_error);
     return counts;
 }
 

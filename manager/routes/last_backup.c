@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The route by which `qbd backup create` reports a finished backup. The volume's record keeps the
  * newest report. No backup, restore or deletion depends on it, but `qbd backup list` opens its
- * target, so an ordinary client host may not report. */
+ * target, so an ordinary client host may not report. `qbd backup prune` withdraws a report. */
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/scheduler.h"
 
 #define TARGET_MAX_BYTES 500u
 #define CLOCK_SKEW_MAX_S 3600u
@@ -18,14 +19,31 @@ static bool is_valid_target(const char *target)
     return *target && strlen(target) <= TARGET_MAX_BYTES;
 }
 
+/* The status must not count a backup that `qbd backup prune` has deleted. */
+static void forget_backup(struct api_request *rq, struct managed_volume *v, const char *target,
+                          const char *snapshot)
+{
+    rq->without_event = true;
+    scheduler_note_deleted_backup(rq->manager->scheduler, group_key(v->id).text, target, snapshot);
+
+    struct volume_record record = v->record;
+    const struct last_backup *last = &record.last_backup;
+    if (last->exists && strcmp(last->target, target) == 0 && strcmp(last->snapshot, snapshot) == 0)
+        record.last_backup = (struct last_backup){0};
+
+    if (request_check_stored(rq, managed_update_record(v, &record)))
+        api_reply_when_durable(rq, 200, json_object());
+}
+
 void route_report_backup(struct api_request *rq)
 {
     const char *snapshot, *target;
     json_int_t created_s;
-    int is_scheduled = 0;
+    int is_scheduled = 0, is_deleted = 0;
     struct managed_volume *v = request_volume(rq);
-    if (!v || !request_unpack(rq, "{ss ss sI s?b}", "snapshot", &snapshot, "target", &target,
-                              "created_s", &created_s, "scheduled", &is_scheduled))
+    if (!v || !request_unpack(rq, "{ss ss sI s?b s?b}", "snapshot", &snapshot, "target", &target,
+                              "created_s", &created_s, "scheduled", &is_scheduled, "deleted",
+                              &is_deleted))
         return;
 
     bool has_valid_time =
@@ -36,6 +54,11 @@ void route_report_backup(struct api_request *rq)
                  "a backup needs the name and the time of its snapshot, and a target of at most %u "
                  "printable characters",
                  TARGET_MAX_BYTES);
+        return;
+    }
+
+    if (is_deleted) {
+        forget_backup(rq, v, target, snapshot);
         return;
     }
 

@@ -264,6 +264,26 @@ static bool is_newest_backup(const struct catalog *c, const char *target, const 
     return false;
 }
 
+/* Makes the schedule repeat its backup. With `is_lost`, it also fails until then. */
+static void doubt_backup(struct scheduler *s, struct schedule schedule, bool is_lost)
+{
+    struct why why;
+    struct schedule_key key = schedule_ref(&schedule).key;
+    why_set(&why,
+            "the backup of %s in %s is missing; the next attempt uploads it again; check the "
+            "target's storage",
+            schedule.backup, schedule.target);
+
+    schedule.finished = "";
+    if (is_lost) {
+        schedule.backup = "";
+        schedule.backup_s = 0;
+    }
+    schedule_save(s->catalog, key.text, &schedule);
+    if (is_lost && schedule_find(s->catalog, key.text, &schedule))
+        scheduler_note_failure(s, &schedule, true, &why);
+}
+
 void scheduler_note_lost_backup(struct scheduler *s, const char *target, const char *snapshot,
                                 bool is_empty)
 {
@@ -271,30 +291,31 @@ void scheduler_note_lost_backup(struct scheduler *s, const char *target, const c
     if (!s->catalog || !is_newest_backup(s->catalog, target, snapshot))
         return;
 
+    /* The other backups may be gone too. Repeating one that exists copies nothing. */
+    const json_t *stored;
+    struct schedule schedule;
+    for (struct catalog_cursor at = {0}; (stored = catalog_next(s->catalog, SCHEDULE_KIND, &at));)
+        if (schedule_read(stored, &schedule) && strcmp(schedule.target, target) == 0 &&
+            *schedule.backup && scheduler_running_name(s, &schedule))
+            doubt_backup(s, schedule, is_empty || strcmp(schedule.backup, snapshot) == 0);
+}
+
+void scheduler_note_deleted_backup(struct scheduler *s, const char *volume_id, const char *target,
+                                   const char *snapshot)
+{
+    if (!s->catalog)
+        return;
+
     const json_t *stored;
     struct schedule schedule;
     for (struct catalog_cursor at = {0}; (stored = catalog_next(s->catalog, SCHEDULE_KIND, &at));) {
-        if (!schedule_read(stored, &schedule) || strcmp(schedule.target, target) != 0 ||
-            !*schedule.backup || !scheduler_running_name(s, &schedule))
+        if (!schedule_record_covers(stored, volume_id) || !schedule_read(stored, &schedule))
             continue;
 
-        struct why why;
-        struct schedule_key key = schedule_ref(&schedule).key;
-        bool is_lost = is_empty || strcmp(schedule.backup, snapshot) == 0;
-        why_set(&why,
-                "the backup of %s in %s is missing; the next attempt uploads it again; check the "
-                "target's storage",
-                schedule.backup, target);
-
-        /* The other backups may be gone too. Repeating one that exists copies nothing. */
-        schedule.finished = "";
-        if (is_lost) {
-            schedule.backup = "";
-            schedule.backup_s = 0;
-        }
-        schedule_save(s->catalog, key.text, &schedule);
-        if (is_lost && schedule_find(s->catalog, key.text, &schedule))
-            scheduler_note_failure(s, &schedule, true, &why);
+        bool is_newest =
+            strcmp(schedule.target, target) == 0 && strcmp(schedule.backup, snapshot) == 0;
+        if (is_newest && scheduler_running_name(s, &schedule))
+            doubt_backup(s, schedule, true);
     }
 }
 

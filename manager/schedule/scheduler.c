@@ -412,6 +412,7 @@ void scheduler_abort(struct scheduler *s)
     timer_cancel(s->jobs.reactor, &s->timer);
     s->catalog = NULL;
     s->wall_clock_ns = 0;
+    s->config_error.text[0] = '\0';
 }
 
 void scheduler_free(struct scheduler *s)

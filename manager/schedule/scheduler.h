@@ -100,6 +100,8 @@ struct scheduler {
     struct snapshot_run snapshot_run[SNAPSHOT_RUNS_MAX];
     struct backup_run backup_run[BACKUP_RUNS_MAX];
     struct expiry_run expiry_run;
+    /* A target in which the configuration cannot be saved, and the cause. Or "". */
+    struct why config_error;
 };
 
 /* `launcher` may be NULL. It and the name must outlive the scheduler. */
@@ -128,6 +130,9 @@ const char *scheduler_running_name(const struct scheduler *s, const struct sched
  * `is_empty`, the target has no backup at all. */
 void scheduler_note_lost_backup(struct scheduler *s, const char *target, const char *snapshot,
                                 bool is_empty);
+/* The same for a backup of one volume that an operator has deleted. */
+void scheduler_note_deleted_backup(struct scheduler *s, const char *volume_id, const char *target,
+                                   const char *snapshot);
 
 /* ---- for the runs ---- */
 

@@ -157,6 +157,9 @@ void coverage_add_schedules(struct coverage *c, struct health_input *in)
     for (struct catalog_cursor at = {0}; (record = catalog_next(catalog, EXPIRY_KIND, &at));)
         if (*expiry_decode(record).error)
             in->expiry_error = expiry_decode(record).error;
+
+    const char *config_error = c->manager->scheduler->config_error.text;
+    in->config_error = *config_error && !backup_pause_is_on(catalog) ? config_error : NULL;
 }
 
 /* ---- the first backups ---- */

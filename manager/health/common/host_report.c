@@ -68,6 +68,7 @@ static void decode(struct host_report *r, json_t *body)
     copy_printable(r->state, findings, FINDING_STATE);
     copy_printable(r->renewal, findings, FINDING_RENEWAL);
     copy_printable(r->key, findings, FINDING_KEY);
+    copy_printable(r->values, findings, FINDING_VALUES);
     r->ports = copy_printable_map(json_object_get(findings, FINDING_PORTS));
     r->unmounted = copy_printable_map(json_object_get(findings, FINDING_UNMOUNTED));
     r->failed = copy_printable_map(json_object_get(findings, FINDING_FAILED));

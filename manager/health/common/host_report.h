@@ -24,7 +24,7 @@ struct host_report {
     /* See base/rpc/findings.h. Only qbd-renew reports findings. A text is "" while all is well. */
     bool has_findings;
     char book[FINDING_TEXT_BYTES], state[FINDING_TEXT_BYTES];
-    char renewal[FINDING_TEXT_BYTES], key[FINDING_TEXT_BYTES];
+    char renewal[FINDING_TEXT_BYTES], key[FINDING_TEXT_BYTES], values[FINDING_TEXT_BYTES];
     json_t *ports, *unmounted, *failed, *cloned; /* Each maps a name to a text, or is NULL. */
 };
 

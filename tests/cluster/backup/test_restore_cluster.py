@@ -9,6 +9,30 @@ from hosts import refused
 from qbdtest import main, require, say, wait_until
 
 
+def prunes(t, c):
+    def last_backup():
+        return (c.status("manual").get("last_backup") or {}).get("snapshot")
+
+    say("the status stops counting a backup that a prune deletes")
+    target = t.path("manual")
+    c.create("manual", "1M")
+    c.tool("volume", "set", "manual", "default-schedule", "off", "--yes")
+    for name in "first", "second":
+        c.tool("snapshot", "create", f"manual@{name}")
+        c.tool("backup", "create", f"manual@{name}", target)
+    c.tool("backup", "prune", target, "manual@second", "--yes")
+    require(last_backup() == "first", last_backup())
+    c.tool("backup", "prune", target, "manual@first", "--yes")
+    require(last_backup() is None, last_backup())
+
+    say("without a leader, a prune cannot know of a pause")
+    c.tool("backup", "create", "manual@first", target)
+    c.kill(c.leader())  # The other manager is dead already.
+    result = c.tool("backup", "prune", target, "--keep", 0, "--yes", check=False)
+    refused(result, "start its managers")
+    require(len(c.json("backup", "list", target)) == 1, "the backup was deleted")
+
+
 def scenario(t):
     target, key = t.path("backups"), lost.write_key(t)
     old, new = lost.start_empty(t, "old"), lost.start_empty(t, "new", "--managers", 2)
@@ -55,6 +79,7 @@ def scenario(t):
     require(new.json("schedule", "resume", "--all")["changed"], "it was not paused")
     require(not lost.is_paused(new), "the pause stays")
     wait_until("a backup", lambda: any(s["last_backup"] for s in new.json("schedule", "list")))
+    prunes(t, new)
 
 
 main(scenario)

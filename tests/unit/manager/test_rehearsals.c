@@ -185,6 +185,16 @@ TEST(each_daemon_reports_its_unwritable_state)
     }
 }
 
+/* Advice: values_refused */
+TEST(refused_values_of_the_chart_are_a_problem)
+{
+    ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{'values':'no such zone'}}");
+    json_t *p = expect_problem("values_refused", "h2", "Correct the values");
+    assert_non_null(strstr(json_text(p, "message"), "no such zone"));
+    ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{}}");
+    expect_healthy();
+}
+
 TEST(a_renewer_fails_and_then_stops)
 {
     ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{'renewal':'a\\u001bb'}}");

@@ -190,6 +190,10 @@ static json_t *collect_findings(const struct reporter *r, const struct host *h, 
                        &why) < 0)
         findings = json_object();
 
+    json_auto_t *of_pod = NULL;
+    if (node_runs_in_pod() && node_json_load(h->dir, FINDINGS_POD_FILE, &of_pod, &why) == 0)
+        json_object_update(findings, of_pod);
+
     if (r->silent)
         (void)!host_each_node(h, probe_drive_of, r->silent, &why);
     for (const struct silent_disk *d = r->silent; d; d = d->next)

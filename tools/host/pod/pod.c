@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See pod.h. */
 #include <stdlib.h>
+#include <unistd.h>
 
+#include "base/rpc/findings.h"
 #include "base/util/uuid.h"
 #include "tools/host/pod/pod_internal.h"
 
@@ -32,6 +34,22 @@ static int record_leader(struct pod *p, json_t *map, const char *manager, struct
     return reply ? 0 : -1;
 }
 
+/* Leaves the cause for the host's reporter, so that the status shows it. NULL withdraws it. The
+ * first failure may only be a change of the leader, so a cause counts when it repeats. */
+static void note_refusal(struct pod *p, const struct host *h, const struct why *cause)
+{
+    bool repeats = cause && strcmp(cause->text, p->refusal.text) == 0;
+    p->refusal = cause ? *cause : (struct why){""};
+    if (!cause)
+        unlink(host_path(h, FINDINGS_POD_FILE).s);
+    if (!repeats)
+        return;
+
+    /* The host reports a directory that it cannot write by itself. */
+    json_auto_t *findings = json_pack("{so}", FINDING_VALUES, json_lossy_string(cause->text));
+    (void)!node_json_save(h->dir, FINDINGS_POD_FILE, findings, &(struct why){0});
+}
+
 /* Applies the backups of the chart's values, once for each text in the life of this pod.
  * A change of the values is the operator's confirmation. */
 static int apply_config(struct pod *p, const struct host *h, struct why *why)
@@ -45,7 +63,7 @@ static int apply_config(struct pod *p, const struct host *h, struct why *why)
     if (failure)
         why_set(why, "%s", kube_text(failure, "error.message"));
     if (!reply || failure)
-        return why_append(why, "the chart's values `backup` are not in effect");
+        return -1;
 
     if (json_flag(reply, "complete")) {
         json_decref(p->applied_config);
@@ -81,9 +99,14 @@ int pod_maintain(struct pod *p, const struct host *h, struct why *why)
         has_failed |= pod_publish_tokens(p, h, why) < 0;
         has_failed |= pod_publish_login(p, h, why) < 0;
         has_failed |= pod_publish_metrics_token(p, h, why) < 0;
-        has_failed |= apply_config(p, h, why) < 0;
+
+        bool is_refused = apply_config(p, h, why) < 0;
+        note_refusal(p, h, is_refused ? why : NULL);
+        if (is_refused)
+            return why_append(why, "the chart's values `backup` are not in effect");
         return has_failed ? -1 : 0;
     }
+    note_refusal(p, h, NULL);
 
     /* Only the pod of the leader updates the budget. Without one, no drain may be allowed. */
     if (!leader[0] || !json_text_is(map, "leader", leader))

@@ -20,6 +20,7 @@ struct pod {
     char password[64];      /* The driver's password, which has worked at verified_ms. */
     uint64_t verified_ms;
     json_t *applied_config;    /* Or NULL. */
+    struct why refusal;        /* Why the last attempt to apply it has failed, or "". */
     uint64_t refused_since_ms; /* For pod_is_uninstalled(), or 0. */
 };
 

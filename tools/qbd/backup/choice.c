@@ -128,27 +128,28 @@ static int open_repo(struct invocation *in, struct repo *r)
 }
 
 /* A rescue must not wait for a cluster that is down, so only an answer counts. */
-json_t *choice_ask_cluster(struct invocation *in, const char *path)
+bool choice_open_cluster(struct invocation *in)
 {
     struct why ignored;
-    if (backup_is_scheduled())
-        return NULL;
-    if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &ignored) < 0)
-        return NULL;
+    return !backup_is_scheduled() &&
+           (in->cluster.book || cluster_open(&in->cluster, &in->where, &ignored) == 0);
+}
+
+/* A rescue must work without a cluster, so this does not wait for a leader. */
+void choice_obey_pause(struct invocation *in, struct choice *c)
+{
+    if (!choice_open_cluster(in))
+        return;
 
     struct api_client *api = &in->cluster.api;
     unsigned wait_ms = api->wait_ms, answer_ms = api->answer_ms;
     api->wait_ms = 0;
     api->answer_ms = ANSWER_MS;
-    json_t *reply = cluster_call(&in->cluster, "GET", NULL, &ignored, "%s", path);
+    json_auto_t *pause =
+        cluster_call(&in->cluster, "GET", NULL, &(struct why){0}, "/v1/backup-pause");
     api->wait_ms = wait_ms;
     api->answer_ms = answer_ms;
-    return reply;
-}
 
-void choice_obey_pause(struct invocation *in, struct choice *c)
-{
-    json_auto_t *pause = choice_ask_cluster(in, "/v1/backup-pause");
     c->repo.is_paused = json_flag(pause, "paused");
     if (c->repo.is_paused)
         in->why = remedy_as_commands(BACKUPS_PAUSED_TEXT);

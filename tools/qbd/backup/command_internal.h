@@ -28,6 +28,10 @@ int backup_open_cluster(struct invocation *in);
 bool backup_is_scheduled(void);
 /* Returns 1 and says so in in->why if the open cluster must not write to targets, and else 0. */
 int backup_find_pause(struct invocation *in);
+/* Tells the open cluster that a backup in the command's target protects this volume, or that it was
+ * deleted. Returns 0 or -1. */
+int backup_report(struct invocation *in, const char *volume_id, const struct backup *b,
+                  struct why *why);
 /* The invocation releases the value. */
 json_t *invocation_keep(struct invocation *in, json_t *value);
 const char *backup_plural(size_t n);
@@ -46,9 +50,8 @@ void choice_make(struct choice *c, const char *pattern);
 bool choice_find_named_lineage(const struct choice *c, const char *pattern, struct tag *ret);
 /* Opens the target, chooses the backups that match the pattern, and calls `act` with them. */
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c));
-/* Returns the reply of this host's cluster to a GET, which the caller owns. It returns NULL without
- * a prompt answer, and in a command of a schedule. */
-json_t *choice_ask_cluster(struct invocation *in, const char *path);
+/* Returns true if this host has a cluster to ask. A command of a schedule asks none. */
+bool choice_open_cluster(struct invocation *in);
 /* Sets c->repo.is_paused, with the reason in in->why, if this host's cluster is paused. */
 void choice_obey_pause(struct invocation *in, struct choice *c);
 unsigned backup_keep_option(struct invocation *in);

@@ -4,7 +4,9 @@
 
 #include "base/api/claim.h"
 #include "base/api/remedy.h"
+#include "base/util/parse.h"
 #include "base/util/text.h"
+#include "tools/backup/known_targets.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/qbd/manage/output.h"
@@ -31,6 +33,24 @@ int backup_open_cluster(struct invocation *in)
 bool backup_is_scheduled(void)
 {
     return getenv("QBD_BACKUP_SCHEDULED");
+}
+
+int backup_report(struct invocation *in, const char *volume_id, const struct backup *b,
+                  struct why *why)
+{
+    int64_t created_s;
+    if (parse_time(b->manifest.created_at, &created_s) < 0)
+        return why_set(why, "%s has no valid time", backup_label(b).s);
+
+    json_t *body = json_pack("{ss so sI sb}", "snapshot", b->manifest.snapshot, "target",
+                             json_lossy_string(known_targets_name(in->argument[0]).s), "created_s",
+                             (json_int_t)created_s, "scheduled", true);
+    if (b->is_deleted)
+        json_put_flag(body, "deleted", true);
+
+    json_auto_t *reply =
+        cluster_call(&in->cluster, "PUT", body, why, "/v1/volumes/%s/last-backup", volume_id);
+    return reply ? 0 : -1;
 }
 
 int backup_find_pause(struct invocation *in)

@@ -2,6 +2,7 @@
 /* The command qbd backup prune. */
 #include <stdlib.h>
 
+#include "base/util/uuid.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/backup/lock.h"
@@ -60,9 +61,8 @@ static bool has_only_origin(const json_t *volume, const struct backup *b)
 
 /* The status counts the backups of a lost cluster for the volumes that were restored from them. An
  * operator who relies on it would delete them too early. */
-static void spare_sole_origins(struct invocation *in, struct choice *c)
+static void spare_sole_origins(struct invocation *in, struct choice *c, json_t *volumes)
 {
-    json_auto_t *volumes = in->option[VERB_KEEP] ? choice_ask_cluster(in, "/v1/volumes") : NULL;
     json_t *volume;
     size_t i;
 
@@ -148,6 +148,84 @@ static int delete_expired(struct invocation *in, struct choice *c, json_t *delet
     }
     return 0;
 }
+
+/* ---- the cluster of this host ---- */
+
+/* Fails if the cluster is paused, or if it cannot say so. *ret_volumes stays NULL if this host has
+ * no cluster, or may not list its volumes. The invocation owns it. */
+static int consult_cluster(struct invocation *in, json_t **ret_volumes)
+{
+    if (!choice_open_cluster(in))
+        return 0;
+
+    int pause = backup_find_pause(in);
+    if (pause > 0)
+        return -1;
+
+    json_t *volumes =
+        pause == 0 ? cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/volumes") : NULL;
+    if (!volumes && strcmp(in->cluster.api.code, API_CODE_NO_LEADER) == 0)
+        return why_append(&in->why, "the cluster may have paused its backups or may rely on these, "
+                                    "so start its managers, or prune on a host outside it");
+
+    *ret_volumes = volumes ? invocation_keep(in, volumes) : NULL;
+    return 0;
+}
+
+/* Returns the next backup of the same volume that still exists, or NULL. `step` is 1 or -1. */
+static const struct backup *find_kept(const struct choice *c, size_t from, int step)
+{
+    for (size_t i = from + (size_t)step; i < c->list.n; i += (size_t)step) {
+        const struct backup *b = &c->list.backup[i];
+        bool protects = backup_is_loaded(b) && !b->damage && b->manifest.lost.n == 0;
+        if (protects && !b->is_deleted && tag_equal(&b->lineage, &c->list.backup[from].lineage))
+            return b;
+    }
+    return NULL;
+}
+
+/* Withdraws a deleted backup from the volumes that count it. An older one takes its place. */
+static int withdraw(struct invocation *in, const struct backup *b, const struct backup *older,
+                    json_t *volumes, struct why *why)
+{
+    char cluster[37];
+    bool is_own =
+        strcmp(b->manifest.cluster, uuid_format(book_cluster(in->cluster.book), cluster)) == 0;
+    json_t *volume;
+    size_t i;
+
+    json_array_foreach(volumes, i, volume) {
+        const char *id = json_text(volume, "id");
+        bool is_source = is_own && strcmp(id, b->manifest.volume_id) == 0;
+        if (!is_source && !json_text_is(volume, "restored_from", backup_reference_of(b).s))
+            continue;
+
+        if (backup_report(in, id, b, why) < 0 ||
+            (is_source && older && backup_report(in, id, older, why) < 0))
+            return -1;
+    }
+    return 0;
+}
+
+/* The status counts the newest backup of each volume, and would not notice its deletion. */
+static void report_deletions(struct invocation *in, const struct choice *c, json_t *volumes)
+{
+    struct why why;
+    for (size_t i = c->list.n; volumes && i-- > 0;) {
+        const struct backup *b = &c->list.backup[i];
+        if (!b->is_deleted || !backup_is_loaded(b) || find_kept(c, i, 1))
+            continue;
+        if (withdraw(in, b, find_kept(c, i, -1), volumes, &why) == 0)
+            continue;
+
+        /* A client host may not report, and a leader of version 0.4 does not know deletions. */
+        fprintf(stderr, "%s: warning: the status may still count deleted backups: %s\n", in->name,
+                why.text);
+        return;
+    }
+}
+
+/* ---- the target ---- */
 
 /* A problem with one volume does not stop the others. in->why gets the worst problem. */
 static enum gc_result collect_garbage(struct invocation *in, struct choice *c,
@@ -273,8 +351,8 @@ static int prune_chosen(struct invocation *in, struct choice *c)
 {
     json_t *deleted = invocation_keep(in, json_array());
 
-    choice_obey_pause(in, c);
-    if (c->repo.is_paused)
+    json_t *volumes = NULL;
+    if (consult_cluster(in, &volumes) < 0)
         return why_append(&in->why, "nothing was deleted");
 
     /* The whole ids of a cluster and a volume also name a volume whose first backup has failed. */
@@ -295,11 +373,14 @@ static int prune_chosen(struct invocation *in, struct choice *c)
         choice_find_damage(in, c, &c->lineages) < 0)
         return why_append(&in->why, "nothing was deleted");
 
-    spare_sole_origins(in, c);
+    if (in->option[VERB_KEEP])
+        spare_sole_origins(in, c, volumes);
     if (spare_open_backups(in, c) < 0 || confirm_loss(in, c) < 0)
         return -1;
 
-    if (check_kept(in, c) < 0 || delete_expired(in, c, deleted) < 0)
+    int err = check_kept(in, c) < 0 ? -1 : delete_expired(in, c, deleted);
+    report_deletions(in, c, volumes);
+    if (err < 0)
         return -1;
 
     expire_configurations(in, c);

@@ -11,7 +11,6 @@
 #include "base/proto/draft.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/backup/known_targets.h"
 #include "tools/backup/properties.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
@@ -201,16 +200,7 @@ static int prepare_cluster(struct cluster_restore *r)
 /* The volume has the contents of this backup, so it counts as protected. */
 static void report_backup(struct cluster_restore *r, const struct planned_volume *v)
 {
-    const struct manifest *m = &v->backup->manifest;
-    int64_t created_s;
-    if (parse_time(m->created_at, &created_s) < 0)
-        return;
-
-    json_t *body = json_pack("{ss so sI sb}", "snapshot", m->snapshot, "target",
-                             json_lossy_string(known_targets_name(r->in->argument[0]).s),
-                             "created_s", (json_int_t)created_s, "scheduled", true);
-    json_decref(cluster_call(&r->in->cluster, "PUT", body, &(struct why){0},
-                             "/v1/volumes/%s/last-backup", json_text(v->restored, "id")));
+    backup_report(r->in, json_text(v->restored, "id"), v->backup, &(struct why){0});
 }
 
 /* `flaws` has a text for each property or schedule that the volume has not got. */

@@ -273,6 +273,7 @@ TEST(the_pause_holds_back_backups_expiry_and_saves_under_any_leader)
     assert_int_equal(bucket.n_saves, n_saves + 1);
 }
 
+/* Advice: config_not_saved */
 TEST(the_configuration_is_saved_after_a_change_and_again_after_a_failure)
 {
     set_default();
@@ -282,9 +283,13 @@ TEST(the_configuration_is_saved_after_a_change_and_again_after_a_failure)
     bucket.failing_verb = "save-config";
     ask("PATCH /v1/settings {'heal-after':'5m'}");
     pass_s(30);
+    const json_t *problem = expect_problem("config_not_saved", NULL, "Remove the cause");
+    assert_non_null(strstr(json_text(problem, "message"), "/b (on m1: the share is gone)"));
+
     bucket.failing_verb = NULL;
     pass_s(5 * EVERY_S);
     assert_int_equal(bucket.n_saves, 2);
+    expect_healthy();
 }
 
 TEST(the_backups_stay_in_the_trash_and_the_newest_outlasts_it)
@@ -396,6 +401,36 @@ static void report_backup(uint64_t id, uint64_t age_s)
     uint64_t now_s = record_now_s(daemon_named(leader())->frontend->manager->reactor);
     ask("PUT " VOLUME "/last-backup {'snapshot':'s','target':'/b','created_s':%" PRIu64 "}", id,
         now_s - age_s);
+}
+
+static void report_deletion(uint64_t id, const char *snapshot, const char *target)
+{
+    ask("PUT " VOLUME "/last-backup {'snapshot':'%s','target':'%s','created_s':1,'deleted':true}",
+        id, snapshot, target);
+}
+
+TEST(a_deleted_backup_no_longer_counts)
+{
+    report_backup(db, 60);
+    report_deletion(db, "s", "/other");
+    report_deletion(db, "older", "/b");
+    expect_state(db, "recent");
+    report_deletion(db, "s", "/b");
+    expect_state(db, "missing");
+}
+
+TEST(the_deleted_backup_of_a_schedule_concerns_only_its_volume)
+{
+    uint64_t other = create("other");
+    ask("PUT " VOLUME "/schedule {'every':'1d','keep':2,'target':'/b'}", db);
+    ask("PUT " VOLUME "/schedule {'every':'1d','keep':2,'target':'/b'}", other);
+    pass_s(10);
+    expect_state(db, "recent");
+
+    bucket.hanging_verb = "create";
+    report_deletion(db, json_text(json_array_get(schedules_of(db), 0), "last_backup"), "/b");
+    expect_state(db, "missing");
+    expect_state(other, "recent");
 }
 
 TEST(a_backup_is_recent_for_a_day_or_for_two_intervals)
