@@ -40,7 +40,10 @@ static const struct remedy remedies[] = {
 
     /* Changes of the refused request. */
     {"force", "use --force", "force it", .repeat = "force"},
-    {"shrink", "use --shrink", "confirm the smaller size", .repeat = "shrink"},
+    {"keep_old_data", "grow it with --keep-old-data", "keep the old data",
+     .repeat = "keep_old_data"},
+    {"zero_old_data", "grow it with --zero-old-data", "zero the old data",
+     .repeat = "zero_old_data"},
     {"defer", "use --deferred", "defer the deletion", .repeat = "deferred"},
     {"share", "add --shared", "attach it as shared", .repeat = "shared"},
     {"skip_encryption", "add --no-encryption", "do without encryption", .repeat = "no_encryption"},
@@ -107,6 +110,9 @@ static const struct remedy remedies[] = {
     {"accept_rollback volume id", "run `qbd volume rollback {volume} --cancel --force`",
      "accept the volume {volume} as it is",
      "DELETE", .path = "/v1/volumes/{id}/rollback?force=true"},
+    /* Only the command looks at the volume's contents, so this remedy has no request. */
+    {"shrink volume", "run `qbd volume resize {volume} SIZE --shrink`",
+     .neutral = "shrink the volume {volume} after a check of its contents"},
     {"undelete volume id", "run `qbd volume undelete {volume}`",
      "take the volume {volume} out of the trash", "POST", .path = "/v1/volumes/{id}/undelete"},
     {"detach volume", "run `qbd detach {volume}`", .neutral = "detach the volume {volume}"},

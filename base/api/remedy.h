@@ -47,7 +47,8 @@
 
 /* Changes of the refused request. */
 #define DO_FORCE REMEDY("force")
-#define DO_SHRINK REMEDY("shrink")
+#define DO_KEEP_OLD_DATA REMEDY("keep_old_data")
+#define DO_ZERO_OLD_DATA REMEDY("zero_old_data")
 #define DO_DEFER REMEDY("defer")
 #define DO_SHARE REMEDY("share")
 #define DO_SKIP_ENCRYPTION REMEDY("skip_encryption")
@@ -87,6 +88,7 @@
 #define DO_CLONE REMEDY("clone")
 #define DO_ACCEPT_ROLLBACK REMEDY("accept_rollback %s %" PRIu64)
 #define DO_UNDELETE REMEDY("undelete %s %" PRIu64)
+#define DO_SHRINK REMEDY("shrink %s")
 #define DO_DETACH REMEDY("detach %s")
 #define DO_MAKE_WRITABLE REMEDY("set_property %s read-only off")
 #define DO_CLONE_LAYOUT REMEDY("clone_layout")

@@ -56,6 +56,7 @@ const struct field volume_record_fields[] = {
     {FIELD("restored_from", volume_record, restored_from)},
     {FIELD("restored_s", volume_record, restored_s)},
     {FIELD("watched_rollback", volume_record, watched_rollback)},
+    {FIELD("trimmed_recoveries", volume_record, trimmed_recoveries)},
     {FIELD_AS(FIELD_INT, "mirror_pause", volume_record, mirror_pause)},
     {FIELD("mirror_awaits_offer", volume_record, mirror_awaits_offer)},
     {FIELD_AS(FIELD_JSON_ARRAY, "mirror_lost", volume_record, mirror_lost)},

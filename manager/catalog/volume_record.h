@@ -73,6 +73,7 @@ struct volume_record {
     const char *restored_from; /* The backup that the restore of a cluster has used, or "". */
     uint64_t restored_s;       /* When that restore has ended, or 0. */
     uint64_t watched_rollback; /* The rollback_from of a rollback whose end needs an event, or 0. */
+    uint64_t trimmed_recoveries; /* See manager/api/old_data.h. */
 
     /* For a secondary. See manager/control/mirror.h. */
     enum mirror_pause mirror_pause;

@@ -7,6 +7,7 @@
 
 #include "base/api/site_steps.h"
 #include "base/proto/client_list.h"
+#include "manager/api/old_data.h"
 #include "manager/space/admission.h"
 #include "manager/history/events.h"
 #include "manager/routes/routes.h"
@@ -34,8 +35,9 @@ static unsigned count_snapshots(const struct group_table *t)
 struct step {
     struct operation op;
     int (*edit)(struct change *c, struct membership *m);
-    struct uuid id; /* Of the snapshot that the request names. */
-    uint64_t token; /* The volume's token after the step. */
+    struct uuid id;              /* Of the snapshot that the request names. */
+    uint64_t token;              /* The volume's token after the step. */
+    uint64_t trimmed_recoveries; /* From old_data_trim(). */
 };
 
 static const struct snapshot_row *row_of(const struct change *c)
@@ -221,6 +223,35 @@ static void reply_changed(struct operation *op)
                         s->edit == delete_snapshot ? NULL : json_sprintf("%" PRIx64, s->token)));
 }
 
+/* S7: the new range of the primary has zeroes, so a secondary never keeps old data there. */
+static bool must_trim_first(const struct step *s)
+{
+    const struct managed_volume *v = s->op.volume;
+    if (s->edit != resize || s->op.change.only_checks || !managed_has_label(v))
+        return false;
+
+    const struct membership *m = &v->first.membership;
+    bool grows = json_count(s->op.rq->body, "size_bytes") / BLOCK_SIZE > m->size_blocks;
+    bool can_trim = book_settings(v->manager->book).level >= OLD_DATA_LEVEL;
+    return grows && can_trim && old_data_may_exist(v, m);
+}
+
+static int trim_old_data(struct change *c, struct membership *m)
+{
+    struct step *s = c->user;
+    if (m->label.mirror_role == MIRROR_PRIMARY)
+        return change_refuse(c, -EINVAL, "it is a primary");
+    return old_data_trim(c, m, &s->trimmed_recoveries);
+}
+
+static void grow_after_trim(struct operation *op)
+{
+    const struct step *s = container_of(op, struct step, op);
+    op->changed = false; /* The size is still the old one. */
+    if (request_check_stored(op->rq, old_data_note_trim(op->volume, s->trimmed_recoveries)))
+        operation_change(op, edit_with_token, reply_changed);
+}
+
 /* Runs a step that changes one volume. The only such step that the other site may send is "delete".
  */
 static void change_volume(struct api_request *rq, const struct mirror_record *record,
@@ -266,8 +297,11 @@ static void change_volume(struct api_request *rq, const struct mirror_record *re
     s->op.change.needs_snapshots = true;
 
     operation_bind_volume(&s->op, v);
-    operation_change(&s->op, s->edit == delete_snapshot ? delete_snapshot : edit_with_token,
-                     reply_changed);
+    if (must_trim_first(s))
+        operation_change(&s->op, trim_old_data, grow_after_trim);
+    else
+        operation_change(&s->op, s->edit == delete_snapshot ? delete_snapshot : edit_with_token,
+                         reply_changed);
 }
 
 /* Returns NULL after it has ended the request. */

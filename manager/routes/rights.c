@@ -196,16 +196,18 @@ static bool csi_exceeds_role(const struct api_request *rq)
     if (forces && !fences)
         return true;
 
-    return sets_operators_property(rq) || json_flag(rq->body, "shrink") ||
+    bool discards = json_flag(rq->body, "shrink") || json_flag(rq->body, "zero_old_data");
+    return sets_operators_property(rq) || discards ||
            (draft_reserves_name(json_text(rq->body, "name")) && !rq->is_of_job);
 }
 
 static bool check_csi(struct api_request *rq, const struct managed_volume *v)
 {
     if (csi_exceeds_role(rq))
-        api_fail(rq, 403, "forbidden",
-                 "a login with the role csi may not use force, shrink, read_only, csi or the name "
-                 "of an incomplete restore; run the command on a host with disks");
+        api_fail(
+            rq, 403, "forbidden",
+            "a login with the role csi may not use force, shrink, zero_old_data, read_only, csi "
+            "or the name of an incomplete restore; run the command on a host with disks");
     else if (v && !managed_has_label(v))
         api_fail(rq, 503, "unavailable", "no disk reports volume %s; " SEE_STATUS, managed_name(v));
     else if (v && !(managed_label(v)->flags & LABEL_CSI))

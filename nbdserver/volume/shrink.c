@@ -71,6 +71,10 @@ void shrink_complete(const struct volume *v, struct membership *to)
     if (v->shrink.must_repeat && from->size_blocks < v->layout.n_blocks)
         end = v->layout.n_blocks;
 
+    /* S7: the manager asks for a trim by putting the range into the label. */
+    if (label_untrimmed_end(&from->label) == 0 && to->size_blocks == from->size_blocks)
+        end = max_u64(end, label_untrimmed_end(&to->label));
+
     label_set_untrimmed_end(&to->label,
                             to->size_blocks < from->size_blocks ? from->size_blocks : end);
 }

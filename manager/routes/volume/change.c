@@ -7,6 +7,7 @@
 #include "base/proto/draft.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
+#include "manager/api/old_data.h"
 #include "manager/jobs/clone.h"
 #include "manager/routes/volume/referrers.h"
 #include "manager/schedule/default_schedule.h"
@@ -21,7 +22,8 @@ struct alteration {
     struct operation op;
     const char *name, *restored_from;
     json_int_t size_bytes, replicas, sector_bytes;
-    int shrink, restore;
+    int shrink, restore, keep_old_data, zero_old_data;
+    uint64_t trimmed_recoveries; /* From old_data_trim(), or 0. */
     /* The class that a volume without one gets, so that a healed copy can return to it. */
     struct class_name home;
     json_t *clients, *add_clients, *remove_clients;
@@ -82,8 +84,8 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
 
     if (size_blocks < m->size_blocks && !a->shrink)
         return change_refuse(
-            c, -EINVAL, "it has %s, and a smaller size discards data; " DO_SHRINK " to do that",
-            units_size((uint64_t)m->size_blocks * BLOCK_SIZE).s);
+            c, -EINVAL, "it has %s, and a smaller size discards data; to do that, " DO_SHRINK,
+            units_size((uint64_t)m->size_blocks * BLOCK_SIZE).s, managed_name(c->group->volume));
     if (size_blocks < m->size_blocks && stalled)
         return change_refuse(c, -EINVAL,
                              "a shrink needs all its parts, and a majority of the replicas of part "
@@ -93,13 +95,16 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
     /* S6: the survivor of a recovery may still have data that a shrink has discarded. */
     bool uses_old_range = size_blocks > m->size_blocks &&
                           m->size_blocks < layout_of(c->group->volume->id, &m->label).n_blocks;
-    const struct managed_group *unsure =
-        stalled ? stalled : rule_find_recovered_further(c->group->volume);
-    if (uses_old_range && unsure)
+    int err = uses_old_range ? old_data_check_parts(c) : 0;
+    if (err < 0)
+        return err;
+
+    /* S7: only the operator knows whether that data belongs to a forgotten growth. */
+    if (uses_old_range && !a->keep_old_data && old_data_may_exist(c->group->volume, m))
         return change_refuse(c, -EINVAL,
-                             "this growth needs all its parts, and part %u does not serve; start "
-                             "its disks, or try again after its recovery (" SEE_STATUS ")",
-                             unsure->index);
+                             "it was recovered, and may have old data beyond its end; if it was "
+                             "larger before the recovery, " DO_KEEP_OLD_DATA
+                             "; otherwise, " DO_ZERO_OLD_DATA);
     return 0;
 }
 
@@ -320,10 +325,39 @@ static void on_altered(struct operation *op)
         operation_sync(op, refresh_and_reply);
 }
 
+/* The edit that precedes a growth with zero_old_data. */
+static int trim_old_data(struct change *c, struct membership *m)
+{
+    struct alteration *a = c->user;
+    bool grows = (uint64_t)a->size_bytes / BLOCK_SIZE > m->size_blocks;
+    a->trimmed_recoveries = 0;
+    if (!grows || !old_data_may_exist(c->group->volume, m))
+        return 0;
+
+    if (permission_ask(c, &m->label, ACTION_SET) < 0)
+        return -EINVAL;
+    return old_data_trim(c, m, &a->trimmed_recoveries);
+}
+
+static void grow_after_trim(struct operation *op)
+{
+    const struct alteration *a = container_of(op, struct alteration, op);
+    op->changed = false; /* The size is still the old one. */
+
+    int err = a->trimmed_recoveries ? old_data_note_trim(op->volume, a->trimmed_recoveries) : 0;
+    if (request_check_stored(op->rq, err))
+        operation_change(op, alter, on_altered);
+}
+
 static void send_alteration(struct operation *op)
 {
-    operation_change(op, op->rq->route->handle == route_undelete_volume ? undelete : alter,
-                     on_altered);
+    const struct alteration *a = container_of(op, struct alteration, op);
+    if (op->rq->route->handle == route_undelete_volume)
+        operation_change(op, undelete, on_altered);
+    else if (a->zero_old_data)
+        operation_change(op, trim_old_data, grow_after_trim);
+    else
+        operation_change(op, alter, on_altered);
 }
 
 /* The record owns both names until the label has changed, so a new leader gives away neither. */
@@ -488,13 +522,28 @@ static bool check_origin(struct alteration *a)
     return false;
 }
 
+static bool check_old_data_choice(struct alteration *a)
+{
+    int n_choices = a->keep_old_data + a->zero_old_data;
+    if (n_choices == 0 || (n_choices == 1 && asks_for(a, "size_bytes") && !a->shrink))
+        return true;
+
+    operation_fail(&a->op, 400, "invalid",
+                   "the old data can be either kept or zeroed, and only in a growth");
+    return false;
+}
+
 static bool read_alteration(struct alteration *a)
 {
     struct api_request *rq = a->op.rq;
     if (!request_unpack_without_properties(
-            rq, PROPERTY_CHANGES, "{s?s s?I s?b s?o s?o s?b s?s}", "name", &a->name, "size_bytes",
-            &a->size_bytes, "shrink", &a->shrink, "add_clients", &a->add_clients, "remove_clients",
-            &a->remove_clients, "restore", &a->restore, "restored_from", &a->restored_from))
+            rq, PROPERTY_CHANGES, "{s?s s?I s?b s?o s?o s?b s?s s?b s?b}", "name", &a->name,
+            "size_bytes", &a->size_bytes, "shrink", &a->shrink, "add_clients", &a->add_clients,
+            "remove_clients", &a->remove_clients, "restore", &a->restore, "restored_from",
+            &a->restored_from, "keep_old_data", &a->keep_old_data, "zero_old_data",
+            &a->zero_old_data))
+        return false;
+    if (!check_old_data_choice(a))
         return false;
     if (a->restored_from && !check_origin(a))
         return false;

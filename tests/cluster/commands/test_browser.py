@@ -294,15 +294,14 @@ def test_conflict(c, b):
     b.see("(size: now 8 MiB instead of 4 MiB)", "#toasts")
     b.require_quiet_console(r"/v1/volumes/\d+.* 412")
 
-    # The refusal of a smaller size offers to repeat the request.
+    # Only the command checks the contents before a shrink, so the page refers to it.
     b.see("8 MiB", ".facts")
     b.press("Resize")
     b.fill("New size", "2M")
     b.press("Resize")
-    b.press("Confirm the smaller size")
-    require(c.status("grown")["size_bytes"] == 8 * MIB, "the volume has shrunk without a question")
-    b.confirm("Confirm")
-    require(c.status("grown")["size_bytes"] == 2 * MIB, "the volume has not shrunk")
+    b.see("qbd volume resize grown SIZE --shrink")
+    require(c.status("grown")["size_bytes"] == 8 * MIB, "the volume has shrunk")
+    b.press("Cancel")
     b.press("Overview")
     b.see("The cluster is healthy")
     c.tool("volume", "delete", "grown", "--now", "--yes")

@@ -151,6 +151,7 @@ def create_volume(call, a, target):
     call("POST", "/v1/volumes", body)
     call.arguments["id"] = call("POST", "/v1/volumes", body)["id"]
     call("PATCH", VOLUME, body | {"shrink": False, "read_only": False, "csi": False})
+    call("PATCH", VOLUME, {"keep_old_data": False, "zero_old_data": False})
     call("PATCH", VOLUME, {"locality": True, "heal_on_any_class": False})
     call("PATCH", VOLUME, {"claim": "shop/db", "claim_options": "storage-class=qbd"})
     call("PATCH", VOLUME, {"default_schedule": True})
@@ -214,6 +215,7 @@ def use_backup_jobs(call, target):
     call("DELETE", "/v1/backup-jobs/{job}")
     call("DELETE", "/v1/jobs/{job}")
     report = {"snapshot": "s", "target": target["target"], "created_s": 1, "scheduled": False}
+    call("PUT", VOLUME + "/last-backup", report | {"deleted": True})
     call("PUT", VOLUME + "/last-backup", report)
     call("PUT", VOLUME + "/open-share")
     call("PUT", "/v1/backup-pause", {"restore": "old"})

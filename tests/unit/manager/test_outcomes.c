@@ -256,6 +256,69 @@ TEST(a_growth_after_a_recovery_shows_no_discarded_data)
     expect_data_up_to(1);
 }
 
+/* S7: one disk of the lead group misses the growth, and then becomes its only survivor. The
+ * volume has 1 MiB again, and its further parts have data beyond that. */
+static void forget_growth(void)
+{
+    spread_db();
+    ask("%s", about_db("PATCH", SHRINK));
+    pass_s(10);
+    power_off("d3");
+    ask("%s", about_db("PATCH", OLD_SIZE));
+    write_each_mib();
+    disconnect_client();
+    pass_s(5);
+
+    power_off("d1 d2 fe1 fe2 fe3");
+    start("d3");
+    pass_s(5);
+    struct msg m = {
+        .type = MSG_RECOVER, .group = db, .ballot.proposer = {{1}}, .u.recover.recoveries = 1};
+    rpc_call(rig_rpc(), &daemon_named("d3")->node.identity, &m, NS_PER_S, ignore_reply, NULL);
+    pass_s(5);
+    start("d1 d2 fe1 fe2 fe3");
+    pass_s(40);
+    assert_int_equal(size_mib(), 1);
+
+    const json_t *refusal =
+        json_object_get(ask_manager(leader(), about_db("PATCH", OLD_SIZE)), "error");
+    const json_t *remedies = json_object_get(refusal, "remedies");
+    assert_string_equal(json_text(json_array_get(remedies, 0), "repeat_with"), "keep_old_data");
+    assert_string_equal(json_text(json_array_get(remedies, 1), "repeat_with"), "zero_old_data");
+    assert_int_equal(size_mib(), 1);
+}
+
+static unsigned count_mib_with_data(void)
+{
+    char block[BLOCK_SIZE];
+    unsigned n = 0;
+    assert_int_equal(size_mib(), 8);
+    connect_client("fe2", "db");
+    for (unsigned mib = 1; mib < 8; mib++) {
+        assert_int_equal(transfer(NBD_CMD_READ, mib * SIM_MIB, block, BLOCK_SIZE, 20), 0);
+        n += block[0] != 0;
+    }
+    return n;
+}
+
+TEST(a_forgotten_growth_gets_its_data_back_on_request)
+{
+    forget_growth();
+    const char *both = " {'size_bytes':8388608,'keep_old_data':true,'zero_old_data':true}";
+    assert_string_equal(code_of(ask_manager(leader(), about_db("PATCH", both))), "invalid");
+
+    ask("%s", about_db("PATCH", " {'size_bytes':8388608,'keep_old_data':true}"));
+    assert_true(count_mib_with_data() > 0);
+}
+
+TEST(old_data_is_zeroed_once_for_all_later_growths)
+{
+    forget_growth();
+    ask("%s", about_db("PATCH", " {'size_bytes':2097152,'zero_old_data':true}"));
+    ask("%s", about_db("PATCH", OLD_SIZE));
+    assert_int_equal(count_mib_with_data(), 0);
+}
+
 /* The shrink waits in the holder for a write to the part that is away. */
 TEST(a_waiting_shrink_is_withdrawn)
 {

@@ -17,6 +17,8 @@ enum verb_option {
     VERB_FORCE,
     VERB_SIZE,
     VERB_SHRINK,
+    VERB_KEEP_OLD_DATA,
+    VERB_ZERO_OLD_DATA,
     VERB_WAIT,
     VERB_FROM,
     VERB_TO,

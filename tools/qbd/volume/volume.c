@@ -173,6 +173,10 @@ static int try_resize(struct invocation *in)
                                     "/v1/volumes/%s", id_of(volume));
     json_t *change =
         json_pack("{s:I, s:b}", "size_bytes", (json_int_t)bytes, "shrink", bytes < old);
+    if (in->option[VERB_KEEP_OLD_DATA])
+        json_put_flag(change, "keep_old_data", true);
+    if (in->option[VERB_ZERO_OLD_DATA])
+        json_put_flag(change, "zero_old_data", true);
     volume = verb_call_if(in, basis, "PATCH", change, "/v1/volumes/%s", id_of(volume));
     output_warnings(in->name, volume);
 
@@ -482,7 +486,8 @@ static const struct verb volume_verbs[] = {
      .details = "With --wide, it also shows the parts, the front end that holds the volume, and "
                 "the role and the log position of each replica."},
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
-     .options = {VERB_SHRINK, VERB_ALLOW_SHORT, VERB_WAIT, VERB_YES, VERB_JSON},
+     .options = {VERB_SHRINK, VERB_ALLOW_SHORT, VERB_KEEP_OLD_DATA, VERB_ZERO_OLD_DATA, VERB_WAIT,
+                 VERB_YES, VERB_JSON},
      .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
     {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = {VERB_JSON, VERB_YES}},
     {"move", "NAME", "Move one replica to another disk", move_volume,

@@ -514,6 +514,22 @@ TEST(the_secondary_keeps_the_writes_that_a_recovered_primary_has_lost)
     expect_diverged(B, complete);
 }
 
+/* S7: a secondary needs no choice of an operator. */
+TEST(a_recovered_secondary_trims_before_it_grows)
+{
+    uint64_t size_bytes = last_written[A].size_bytes[0];
+    recover_from_stale_disk(B, 0);
+    catch_up(B);
+    resize_volume(A, 0, SIM_MIB);
+    catch_up(B);
+    resize_volume(A, 0, size_bytes);
+    catch_up(B);
+
+    rig_select(B);
+    const struct manager *m = daemon_named(leader())->frontend->manager;
+    assert_int_equal(managed_peek(m, volume_id(B, "db"))->record.trimmed_recoveries, 1);
+}
+
 TEST(a_recovered_secondary_catches_up)
 {
     for (unsigned part = 2; part-- > 0;) {
