@@ -155,7 +155,7 @@ static void on_replied(struct nbd_client *c, struct nbd_io *io)
     v->n_errors += io->error != 0;
     if (!io->error)
         take_success(v, lane);
-    else if (!v->is_blocked)
+    else if (!v->is_blocked || (v->assured_from && io->offset >= v->assured_from))
         load_fail(v->load, "a request to %s has failed: %s", v->name, strerror((int)io->error));
     if (io->type == NBD_CMD_READ)
         free(io->data);
@@ -174,7 +174,7 @@ static void on_lost(struct nbd_client *c, struct nbd_io *io)
 static void start_lanes(struct load_volume *v, struct load_pattern pattern, uint32_t n_places)
 {
     uint32_t lane_blocks = n_places * (pattern.bytes / BLOCK_SIZE),
-             n_blocks = pattern.depth * lane_blocks;
+             n_blocks = pattern.first_block + pattern.depth * lane_blocks;
     if (v->load->result->failed)
         return;
     assert(v->n_active_lanes == 0 && n_blocks <= v->load->volume_bytes / BLOCK_SIZE);
@@ -188,7 +188,7 @@ static void start_lanes(struct load_volume *v, struct load_pattern pattern, uint
     for (uint32_t i = 0; i < pattern.depth; i++) {
         v->lanes[i] = (struct lane){.volume = v,
                                     .timer.fn = send_request,
-                                    .first_block = i * lane_blocks,
+                                    .first_block = pattern.first_block + i * lane_blocks,
                                     .n_places = n_places};
         think(&v->lanes[i], pattern.think_ns);
     }

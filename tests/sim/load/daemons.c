@@ -61,6 +61,7 @@ static void on_went_back(void *user)
 
 static void format_disk(struct load *l, struct load_disk *d)
 {
+    uint64_t usual_extent_bytes = d->capacity_bytes ? 4 * MIB : 1024 * MIB;
     struct superblock sb = {
         .cluster = *book_cluster(l->book),
         .identity = d->node.identity,
@@ -68,7 +69,7 @@ static void format_disk(struct load *l, struct load_disk *d)
         .shard_count = l->n_shards,
         .n_extents = 1,
         .wal_bytes = l->wal_bytes,
-        .extent_bytes = d->capacity_bytes ? 4 * MIB : 1024 * MIB,
+        .extent_bytes = d->extent_bytes ? d->extent_bytes : usual_extent_bytes,
         .capacity_bytes = d->capacity_bytes,
         .meta = {.group_pages = 1024 / l->n_shards, .bitmap_pages = 64, .region_pages = 64}};
     TEXT_SET(sb.name, d->node.name);

@@ -33,7 +33,7 @@ struct load_disk {
     struct daemon_dirs dirs;
     struct sim_reactor *process; /* NULL while it is down. */
     struct shards shards;
-    uint64_t capacity_bytes; /* A scene may set it before load_start(). */
+    uint64_t capacity_bytes, extent_bytes; /* A scene may set them before load_start(). */
     bool is_restored, went_back;
 };
 
@@ -52,6 +52,7 @@ struct load_pattern {
     uint32_t places;   /* The different requests of a lane. 0 selects a few. */
     bool once;         /* Each lane ends after its last block. */
     uint32_t trim_percent;
+    uint32_t first_block; /* Of the first lane. */
 };
 
 #define PATTERN_STREAM ((struct load_pattern){.bytes = MIB, .depth = 32})
@@ -89,6 +90,7 @@ struct load_volume {
     struct block_versions *blocks;
     uint32_t n_blocks, version;
     uint64_t n_errors;
+    uint64_t assured_from; /* Unless it is 0, no request from this offset on may ever fail. */
     struct load_tally tally;
 };
 
@@ -216,6 +218,7 @@ void load_play_coded_rebuild(struct load *l);
 void load_play_move(struct load *l);
 void load_play_scrub(struct load *l);
 void load_play_entries(struct load *l);
+void load_play_entries_full(struct load *l);
 void load_play_returning(struct load *l);
 void load_play_hopeless(struct load *l);
 void load_play_chain_slow(struct load *l);

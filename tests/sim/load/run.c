@@ -9,7 +9,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define NAMED_SCENES 19u /* The last scenes run only on request. */
+#define NAMED_SCENES 20u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -47,6 +47,7 @@ static const struct scene_entry {
     {"returning", load_play_returning},
     {"hopeless", load_play_hopeless},
     {"entries", load_play_entries},
+    {"entries-full", load_play_entries_full},
 };
 
 static const struct scene_entry *find_scene(const char *name)
