@@ -450,6 +450,7 @@ static struct repo_key index_key(const struct lineage *l)
 
 struct listing {
     const struct tag *only;
+    char start[sizeof(struct hex_text)]; /* The part of the file names that the prefix has. */
     struct backups list;
 };
 
@@ -475,7 +476,10 @@ static void add_backup(struct listing *l, const char *name, bool is_listed)
 
 static void note_backup(void *user, const struct target_entry *e)
 {
-    add_backup(user, e->name, true);
+    struct listing *l = user;
+    char name[TARGET_KEY_BYTES];
+    snprintf(name, sizeof name, "%s%s", l->start, e->name);
+    add_backup(l, name, true);
 }
 
 static int add_indexed(struct repo *r, struct listing *l, struct why *why)
@@ -498,7 +502,9 @@ static int compare_age(const void *a, const void *b)
 {
     const struct backup *x = a, *y = b;
     int order = (x->sequence > y->sequence) - (x->sequence < y->sequence);
-    return order ? order : strcmp(backup_key("", x).s, backup_key("", y).s);
+    order = order ? order : memcmp(&x->lineage, &y->lineage, sizeof x->lineage);
+    order = order ? order : memcmp(&x->id, &y->id, sizeof x->id);
+    return order ? order : memcmp(&x->digest, &y->digest, sizeof x->digest);
 }
 
 int repo_list_backups(struct repo *r, const struct tag *only, struct backups *ret, struct why *why)
@@ -506,9 +512,13 @@ int repo_list_backups(struct repo *r, const struct tag *only, struct backups *re
     struct listing l = {.only = only};
     int err = only ? add_indexed(r, &l, why) : 0;
 
+    /* A prune lists each volume. If each listing had all volumes, its work would be quadratic. */
+    if (only)
+        snprintf(l.start, sizeof l.start, "%.16s.", HEX(*only).s);
+
     for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++) {
         char prefix[TARGET_KEY_BYTES];
-        snprintf(prefix, sizeof prefix, "%s/", manifest_folders[i]);
+        snprintf(prefix, sizeof prefix, "%s/%s", manifest_folders[i], l.start);
         err = r->target->ops->list(r->target, prefix, BACKUPS_MAX, note_backup, &l, why);
     }
 

@@ -194,6 +194,9 @@ static int memory_list(struct target *t, const char *prefix, size_t max_files, t
     enum fault fault = begin(OP_LIST, why);
     const struct world *w = fault == FAULT_DELAY && !strstr(prefix, "locks/") ? &at_fault : &world;
     size_t len = strlen(prefix), n = 0;
+    bool lists_manifests = strstr(prefix, "backups/") || strstr(prefix, "copies/");
+    size_t digit = lists_manifests && strchr(prefix, '.') ? 0 : 17;
+
     for (const struct file *f = w->file; f < w->file + WORLD_FILES; f++) {
         char name[TARGET_KEY_BYTES];
         struct target_entry e = {name, f->len, f->modified_s, false};
@@ -204,8 +207,9 @@ static int memory_list(struct target *t, const char *prefix, size_t max_files, t
         TEXT_SET(name, f->key + len);
         if (fault == FAULT_LIE) {
             visit(user, &(struct target_entry){name, f->len + 1, INT32_MAX, false});
-            name[17] = 'f'; /* In the name of a manifest, this digit makes it the newest. */
+            name[digit] = 'f'; /* In the name of a manifest, this digit makes it the newest. */
         }
+        plan.n_listed_manifests += lists_manifests;
         visit(user, &e);
     }
     return result_of(fault);

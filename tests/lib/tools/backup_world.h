@@ -67,7 +67,7 @@ extern struct plan {
     void (*interlude)(void);
     unsigned recovers_at; /* The restored volume loses its data at this request, from 1. */
     /* The results. */
-    unsigned n_operations, n_requests;
+    unsigned n_operations, n_requests, n_listed_manifests;
     enum operation operation[WORLD_OPERATIONS];
     bool has_spoiled_object;
 } plan;

@@ -376,6 +376,15 @@ TEST(the_prune_of_a_schedule_reads_no_manifest_of_other_volumes)
     assert_int_equal(prune_by_ids(5), n_alone);
 }
 
+TEST(the_work_for_one_volume_lists_no_manifest_of_other_volumes)
+{
+    make_three_backups();
+    world.cluster = 0xab;
+    plan = (struct plan){0};
+    REQUIRE(create());
+    assert_int_equal(plan.n_listed_manifests, 0);
+}
+
 TEST(a_target_that_disappears_is_not_salvaged)
 {
     make_three_backups();
