@@ -22,7 +22,6 @@
 #include <stdlib.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
-#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <time.h>
@@ -520,13 +519,6 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
 
     *ret = &dev->dev;
     return 0;
-}
-
-/* Half of the process's descriptor limit stays reserved for essential uses. */
-bool uring_descriptor_is_spare(int fd)
-{
-    struct rlimit limit;
-    return getrlimit(RLIMIT_NOFILE, &limit) == 0 && (rlim_t)fd < limit.rlim_cur / 2;
 }
 
 int uring_open_cached(int dir_fd, const char *name, int fd)

@@ -12,7 +12,6 @@
 #include <unistd.h>
 
 #include "base/io/shared_pool.h"
-#include "base/util/aligned_map.h"
 
 #ifndef MADV_COLLAPSE
 #define MADV_COLLAPSE 25 /* Linux 6.1 has it, and the C library of Debian 12 lacks the name. */
@@ -80,19 +79,35 @@ static void memory_close(struct shared_memory *m)
     free(mapping_of(m));
 }
 
+/* A huge page needs an aligned address, so the file is mapped into a larger reserved range. */
+static void *map_aligned(int fd, size_t size_bytes)
+{
+    size_t range_bytes = size_bytes + CHUNK_BYTES;
+    uint8_t *range = mmap(NULL, range_bytes, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (range == MAP_FAILED)
+        return MAP_FAILED;
+
+    size_t before = (CHUNK_BYTES - (uintptr_t)range % CHUNK_BYTES) % CHUNK_BYTES;
+    void *data =
+        mmap(range + before, size_bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_FIXED, fd, 0);
+    if (data == MAP_FAILED) {
+        munmap(range, range_bytes);
+        return MAP_FAILED;
+    }
+
+    if (before > 0)
+        munmap(range, before);
+    munmap(range + before + size_bytes, CHUNK_BYTES - before);
+    return data;
+}
+
 /* Returns NULL on failure. The mapping does not own the descriptor yet. */
 static struct mapping *mapping_new(int fd, size_t size_bytes)
 {
     static const struct shared_memory_ops ops = {memory_allocate, memory_discard, memory_close};
-    uint8_t *data = aligned_map(size_bytes, CHUNK_BYTES);
-    if (!data)
+    void *data = map_aligned(fd, size_bytes);
+    if (data == MAP_FAILED)
         return NULL;
-
-    /* The file takes the place of that memory. */
-    if (mmap(data, size_bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_FIXED, fd, 0) != data) {
-        munmap(data, size_bytes);
-        return NULL;
-    }
 
     struct mapping *m = uconn_must(malloc(sizeof *m));
     *m = (struct mapping){.memory = {&ops, data, size_bytes}, .fd = -1};

@@ -11,6 +11,7 @@
 /* liburing includes <linux/fs.h>, which defines its own BLOCK_SIZE. That definition must come
  * first and be removed before qbd's. Therefore include this header before all others. */
 #include <liburing.h>
+#include <sys/resource.h>
 #undef BLOCK_SIZE
 
 #include <limits.h>
@@ -120,8 +121,6 @@ void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, u
                            struct io_op *op);
 void uring_dev_read_if_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                               struct io_op *op);
-/* Returns true if an optional use may keep this new descriptor. */
-bool uring_descriptor_is_spare(int fd);
 void uring_dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                            const struct buf *gaps, struct io_op *op);
 void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
@@ -252,5 +251,13 @@ void uring_conns_ready(struct uring *u);
 void uring_conns_kick(struct uring *u); /* Sends the queued bytes. */
 void uring_conns_drain(struct uring *u);
 void uring_conns_free(struct uring *u);
+
+/* Returns true if an optional use may keep this new descriptor. Half of the process's limit stays
+ * reserved for essential uses. */
+static inline bool uring_descriptor_is_spare(int fd)
+{
+    struct rlimit limit;
+    return getrlimit(RLIMIT_NOFILE, &limit) == 0 && (rlim_t)fd < limit.rlim_cur / 2;
+}
 
 #endif

@@ -28,7 +28,6 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 
-#include "base/util/aligned_map.h"
 #include "base/util/list.h"
 
 #if defined(__SANITIZE_ADDRESS__)
@@ -154,10 +153,18 @@ static uint8_t *chunk_memory(const struct arena *a, uint32_t bytes)
     if (!a->huge_pages)
         return posix_memalign(&mem, BLOCK_SIZE, bytes) ? NULL : mem;
 
-    mem = aligned_map(bytes, bytes);
-    if (mem)
-        (void)madvise(mem, bytes, MADV_HUGEPAGE); /* ordinary pages work too */
-    return mem;
+    /* Map twice the size, and unmap the parts before and after the aligned range. */
+    uint8_t *at = mmap(NULL, 2 * (size_t)bytes, PROT_READ | PROT_WRITE,
+                       MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    if (at == MAP_FAILED)
+        return NULL;
+    size_t before = (bytes - (uintptr_t)at % bytes) % bytes;
+    if (before)
+        munmap(at, before);
+    munmap(at + before + bytes, bytes - before);
+
+    (void)madvise(at + before, bytes, MADV_HUGEPAGE); /* ordinary pages work too */
+    return at + before;
 }
 
 static uint32_t chunk_bytes(const struct buf_chunk *chunk)
