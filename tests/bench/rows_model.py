@@ -64,6 +64,8 @@ class Subject:
             programs = args.bin if name == "qbd" else args.baseline
             self.system = Qbd(stack, None, programs, args.disk_options, hosts)
             self.system.qbd("cluster", "set", "rebalance", "off")
+            # Otherwise the first scrub begins a minute after the start, in the middle of a row.
+            self.system.qbd("scrub", "--now")
         for volume in WRITER.volume, STREAM.volume:
             options = self.system.create(volume, VOLUME_MIB)
             self.system.volumes[volume] = dict(options, size=f"{args.size}M")

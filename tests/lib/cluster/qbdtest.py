@@ -223,7 +223,7 @@ class Cluster(Installation):
 
     def qbd(self, command, *args, check=True, timeout=120.0):
         return run(
-            [os.path.join(BIN, "qbd"), "local", command, "--dir", self.dir, *map(str, args)],
+            [QBD, "local", command, "--dir", self.dir, *map(str, args)],
             check=check,
             timeout=timeout,
         )
