@@ -92,7 +92,8 @@ TEST(the_requests_of_the_api_have_the_properties_of_the_table)
     check_request("paths /v1/volumes post" BODY, PROPERTY_AT_CREATION,
                   " name size_bytes from force ");
     check_request("paths /v1/volumes/{id} patch" BODY, PROPERTY_CHANGES,
-                  " name size_bytes shrink restore restored_from add_clients remove_clients ");
+                  " name size_bytes shrink restore restored_from add_clients remove_clients "
+                  "keep_old_data zero_old_data ");
     check_request("paths /v1/mirrors post" BODY, PROPERTY_AT_MIRROR,
                   " volumes to from every_seconds ");
 }
@@ -174,7 +175,8 @@ TEST(each_row_has_what_its_type_and_its_traits_need)
         assert_true(!(p->traits & as_option) ||
                     (p->option_help && !p->option_value != takes_value));
         assert_true(!(p->traits & PROPERTY_AT_CLONE) || (p->traits & PROPERTY_AT_CREATION));
-        assert_true(!(p->traits & PROPERTY_CHANGES) || p->key_help);
+        bool is_only_for_the_driver = strcmp(p->name, "claim-options") == 0;
+        assert_true(!(p->traits & PROPERTY_CHANGES) || p->key_help || is_only_for_the_driver);
         assert_true(!(p->traits & PROPERTY_IN_PAGE) || (p->traits & PROPERTY_CHANGES));
         assert_true(!(p->traits & PROPERTY_RATE_LIMIT) || (is_number && p->heading));
         assert_true(!p->label_flag || p->type == PROPERTY_SWITCH);
