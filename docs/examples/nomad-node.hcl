@@ -9,7 +9,7 @@ job "qbd-node" {
       driver       = "docker"
       kill_timeout = "1h"
       config {
-        image        = "registry.example.com/qbd:0.5.0-dev"
+        image        = "registry.example.com/qbd:0.5.0"
         command      = "qbd-csi"
         args         = ["node"]
         privileged   = true
