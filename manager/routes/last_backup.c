@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The route by which `qbd backup create` reports a finished backup. The volume's record keeps the
  * newest report. No backup, restore or deletion depends on it, but `qbd backup list` opens its
- * target, so an ordinary client host may not report. `qbd backup prune` withdraws a report. */
+ * target, so an ordinary client host may not report. A prune or an audit withdraws a report. */
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "manager/routes/routes.h"
@@ -19,7 +19,7 @@ static bool is_valid_target(const char *target)
     return *target && strlen(target) <= TARGET_MAX_BYTES;
 }
 
-/* The status must not count a backup that `qbd backup prune` has deleted. */
+/* The status must not count a backup that was deleted. */
 static void forget_backup(struct api_request *rq, struct managed_volume *v, const char *target,
                           const char *snapshot)
 {

@@ -15,12 +15,14 @@
 #define RETRY_NS (10 * NS_PER_S)
 #define REPEAT_NS (60 * NS_PER_S)
 #define REPEAT_S3_NS (300 * NS_PER_S) /* Requests to S3 may cost money. */
+#define AUDIT_NS (600 * NS_PER_S)     /* An audit reads a manifest of each volume. */
 
 struct target_test {
     json_t *place; /* A struct backup_place as JSON, or NULL if the slot is unused. */
     bool is_wanted;
     json_t *result; /* A struct tested_place as JSON, or NULL before the first one. */
     uint64_t due_ns;
+    uint64_t audit_due_ns;
 
     struct child *child;           /* NULL between two tests. */
     char snapshot[NAME_MAX_BYTES]; /* Those of the place when the child began. */
@@ -36,6 +38,7 @@ struct target_tests {
     json_t *places; /* The array for the status. It is NULL unless this manager leads. */
     uint64_t collected_ns;
     struct target_test at[PLACES_MAX];
+    struct child *audit; /* One runs at a time, or none. */
 };
 
 struct target_tests *target_tests_new(struct manager *m, struct launcher *launcher)
@@ -59,6 +62,8 @@ void target_tests_free(struct target_tests *t)
 {
     for (unsigned i = 0; i < PLACES_MAX; i++)
         clear(t, &t->at[i]);
+    if (t->audit)
+        t->launcher->free(t->audit);
     json_decref(t->places);
     free(t);
 }
@@ -195,25 +200,32 @@ static void store_result(struct target_tests *t, struct target_test *test, const
     test->due_ns = manager_now(t->manager) + (reply ? repeat_ns : RETRY_NS);
 }
 
-static void start(struct target_tests *t, struct target_test *test)
+/* `pattern` may be "". Returns NULL on failure. */
+static struct child *launch(struct target_tests *t, const struct backup_place *place,
+                            const char *verb, const char *pattern, struct why *why)
 {
-    struct backup_place place = place_of(test);
-    json_auto_t *key_option = json_sprintf("--key-file=%s", place.key_file);
-    struct why why;
+    json_auto_t *key_option = json_sprintf("--key-file=%s", place->key_file);
 
     /* For `writes`, the launcher only asks whether the directory could be written. The
      * command itself reports a target that does not exist. */
-    struct launch l = {.arguments = {"test", "--json"},
-                       .target = place.target,
-                       .key_file = *place.key_file ? place.key_file : NULL,
+    struct launch l = {.arguments = {verb, "--json"},
+                       .target = place->target,
+                       .key_file = *place->key_file ? place->key_file : NULL,
                        .writes = true,
                        .may_create = true};
     const char **word = &l.arguments[2];
     if (l.key_file)
         *word++ = json_string_value(key_option);
     *word++ = "--";
-    *word++ = place.target;
-    *word = *place.pattern ? place.pattern : NULL;
+    *word++ = place->target;
+    *word = *pattern ? pattern : NULL;
+    return t->launcher->start(t->launcher, &l, why);
+}
+
+static void start(struct target_tests *t, struct target_test *test)
+{
+    struct backup_place place = place_of(test);
+    struct why why;
 
     TEXT_SET(test->snapshot, place.snapshot);
     test->was_used = place.is_used;
@@ -221,9 +233,26 @@ static void start(struct target_tests *t, struct target_test *test)
     test->was_stopped = false;
     memset(test->output, 0, sizeof test->output);
 
-    test->child = t->launcher->start(t->launcher, &l, &why);
+    test->child = launch(t, &place, "test", place.pattern, &why);
     if (!test->child)
         store_result(t, test, NULL, why.text);
+}
+
+/* A test sees only the newest backup of all volumes, and an audit looks for those of the others.
+ * It follows a test that has shown that this manager sees the right place. Its errors are those of
+ * the next test, so they are not reported. */
+static void start_audit(struct target_tests *t, struct target_test *test)
+{
+    struct tested_place tested = {0};
+    fields_decode(status_tested_fields, test->result, &tested);
+
+    bool is_due = manager_now(t->manager) >= test->audit_due_ns;
+    if (t->audit || !is_due || tested.lacks_backup || !manager_leads(t->manager))
+        return;
+
+    struct backup_place place = place_of(test);
+    t->audit = launch(t, &place, "audit", "", &(struct why){0});
+    test->audit_due_ns = manager_now(t->manager) + AUDIT_NS;
 }
 
 /* The command writes less than a pipe holds, so its output can wait until its end. */
@@ -257,6 +286,8 @@ static void finish(struct target_tests *t, struct target_test *test, enum child_
 
     if (state == CHILD_SUCCEEDED && reply)
         report_loss(t, test, reply);
+    if (state == CHILD_SUCCEEDED && json_flag(reply, "exists"))
+        start_audit(t, test);
 }
 
 /* A child on a file system that hangs cannot even be killed. Its place gets no second one. */
@@ -322,6 +353,11 @@ void target_tests_tick(struct target_tests *t)
 
     update_places(t);
     follow_leader(t);
+
+    if (t->audit && t->launcher->check(t->audit, &(struct why){0}) != CHILD_RUNNING) {
+        t->launcher->free(t->audit);
+        t->audit = NULL;
+    }
 
     for (struct target_test *test = t->at; test < t->at + PLACES_MAX; test++) {
         if (test->child)

@@ -161,6 +161,44 @@ def other_directories(t, a, b, c):
     await_findings(a, {})
 
 
+def deleted_by_hand(t, a, hosts):
+    say("files are deleted from the target, but not those of its newest backup")
+    a.qbd("cluster", "set", "default-schedule", "", "--yes")
+    where = t.path("etc/share/qbd"), "--key-file", t.path("etc/key")
+
+    def manifests():
+        target = Path(t.path("share/qbd"))
+        return {*target.glob("backups/*"), *target.glob("copies/*")}
+
+    def back_up(volume):
+        before = manifests()
+        a.qbd("backup", "create", volume, *where)
+        return manifests() - before
+
+    def last_backups():
+        return {v["name"]: v["last_backup"] for v in a.json("volume", "list")}
+
+    for name in "all-gone", "one-gone", "kept":
+        a.qbd("volume", "create", name, "16M", "--replicas", 1)
+    back_up("one-gone")
+    older = last_backups()["one-gone"]["snapshot"]
+    doomed = back_up("one-gone") | back_up("all-gone")
+    back_up("kept")
+    kept = last_backups()["kept"]
+
+    for path in doomed:
+        path.unlink()
+    for host in hosts:
+        restart_manager(host)
+
+    def is_withdrawn():
+        last = last_backups()
+        return not last["all-gone"] and (last["one-gone"] or {}).get("snapshot") == older
+
+    wait_until("the audit", is_withdrawn, 150, 1)
+    require(last_backups()["kept"] == kept, "a backup that exists was withdrawn")
+
+
 def scenario(t):
     if run(["unshare", "--mount", "true"], check=False).returncode:
         print("SKIP: a mount namespace needs root")
@@ -184,6 +222,7 @@ def scenario(t):
     default_schedule(t, a)
     expiry(t, a)
     other_directories(t, a, b, c)
+    deleted_by_hand(t, a, [a, b, c])
 
 
 main(scenario)

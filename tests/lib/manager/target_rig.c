@@ -114,9 +114,11 @@ static struct child *start_child(struct launcher *self, const struct launch *l, 
     }
 
     bool saves = has_verb(l, "save-config");
+    bool audits = has_verb(l, "audit");
     bucket.n_saves += saves;
+    bucket.n_audits += audits;
 
-    json_auto_t *result = saves                   ? json_object()
+    json_auto_t *result = saves || audits         ? json_object()
                           : has_verb(l, "create") ? create(l)
                           : has_verb(l, "test")   ? test(l)
                                                   : prune(l);

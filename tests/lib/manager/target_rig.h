@@ -13,6 +13,7 @@ extern struct target_rig {
     const char
         *hanging_verb; /* Those with this one do nothing, and end only if they are stopped. */
     unsigned n_tests;  /* The commands `test` that have succeeded. */
+    unsigned n_audits;
 } bucket;
 
 /* m1 leads, and db has no data. */

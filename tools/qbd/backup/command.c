@@ -62,6 +62,8 @@ int command_backup(int argc, char **argv)
          .options = {COMMON}, .is_hidden = true},
         {"test", "TARGET [PATTERN]", "Test this host's key and access to a target",
          verb_test_target, .options = {COMMON}, .is_hidden = true},
+        {"audit", "TARGET", "Withdraw the backups that have left a target", verb_audit_target,
+         .options = {COMMON}, .is_hidden = true},
     };
 
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);

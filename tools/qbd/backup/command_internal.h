@@ -28,10 +28,12 @@ int backup_open_cluster(struct invocation *in);
 bool backup_is_scheduled(void);
 /* Returns 1 and says so in in->why if the open cluster must not write to targets, and else 0. */
 int backup_find_pause(struct invocation *in);
-/* Tells the open cluster that a backup in the command's target protects this volume, or that it was
- * deleted. Returns 0 or -1. */
+/* These tell the open cluster that a backup in the command's target protects this volume, or that
+ * it is gone. They return 0 or -1. */
 int backup_report(struct invocation *in, const char *volume_id, const struct backup *b,
                   struct why *why);
+int backup_report_loss(struct invocation *in, const char *volume_id, const char *snapshot,
+                       struct why *why);
 /* The invocation releases the value. */
 json_t *invocation_keep(struct invocation *in, json_t *value);
 const char *backup_plural(size_t n);
@@ -89,5 +91,6 @@ int verb_restore_cluster(struct invocation *in);
 int verb_save_config(struct invocation *in);
 int verb_open_backup(struct invocation *in);
 int verb_test_target(struct invocation *in);
+int verb_audit_target(struct invocation *in);
 
 #endif

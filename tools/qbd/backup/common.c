@@ -35,6 +35,17 @@ bool backup_is_scheduled(void)
     return getenv("QBD_BACKUP_SCHEDULED");
 }
 
+/* Takes the reference to `body`. */
+static int report(struct invocation *in, const char *volume_id, json_t *body, struct why *why)
+{
+    json_object_set_new(body, "target", json_lossy_string(known_targets_name(in->argument[0]).s));
+    json_put_flag(body, "scheduled", true);
+
+    json_auto_t *reply =
+        cluster_call(&in->cluster, "PUT", body, why, "/v1/volumes/%s/last-backup", volume_id);
+    return reply ? 0 : -1;
+}
+
 int backup_report(struct invocation *in, const char *volume_id, const struct backup *b,
                   struct why *why)
 {
@@ -42,15 +53,17 @@ int backup_report(struct invocation *in, const char *volume_id, const struct bac
     if (parse_time(b->manifest.created_at, &created_s) < 0)
         return why_set(why, "%s has no valid time", backup_label(b).s);
 
-    json_t *body = json_pack("{ss so sI sb}", "snapshot", b->manifest.snapshot, "target",
-                             json_lossy_string(known_targets_name(in->argument[0]).s), "created_s",
-                             (json_int_t)created_s, "scheduled", true);
-    if (b->is_deleted)
-        json_put_flag(body, "deleted", true);
+    json_t *body =
+        json_pack("{ss sI}", "snapshot", b->manifest.snapshot, "created_s", (json_int_t)created_s);
+    return report(in, volume_id, body, why);
+}
 
-    json_auto_t *reply =
-        cluster_call(&in->cluster, "PUT", body, why, "/v1/volumes/%s/last-backup", volume_id);
-    return reply ? 0 : -1;
+int backup_report_loss(struct invocation *in, const char *volume_id, const char *snapshot,
+                       struct why *why)
+{
+    /* The route needs a valid time, and ignores it here. */
+    json_t *body = json_pack("{ss si sb}", "snapshot", snapshot, "created_s", 1, "deleted", true);
+    return report(in, volume_id, body, why);
 }
 
 int backup_find_pause(struct invocation *in)

@@ -200,7 +200,7 @@ static int withdraw(struct invocation *in, const struct backup *b, const struct 
         if (!is_source && !json_text_is(volume, "restored_from", backup_reference_of(b).s))
             continue;
 
-        if (backup_report(in, id, b, why) < 0 ||
+        if (backup_report_loss(in, id, b->manifest.snapshot, why) < 0 ||
             (is_source && older && backup_report(in, id, older, why) < 0))
             return -1;
     }

@@ -514,6 +514,23 @@ TEST(the_loss_of_the_newest_backup_concerns_only_its_volume)
     expect_problem("schedule_failed", NULL, "Remove the cause");
 }
 
+TEST(only_the_leader_audits_the_target_every_ten_minutes)
+{
+    back_up_two_volumes_daily();
+    bucket.n_audits = 0;
+    pass_s(32 * 60);
+    assert_int_equal(bucket.n_audits, 3);
+
+    /* An audit that hangs gets no second one, and does not delay the tests. */
+    bucket.hanging_verb = "audit";
+    pass_s(11 * 60);
+    bucket.hanging_verb = NULL;
+    bucket.n_tests = 0;
+    pass_s(11 * 60);
+    assert_int_equal(bucket.n_audits, 3);
+    assert_true(bucket.n_tests >= 30);
+}
+
 TEST(a_test_that_hangs_is_a_problem_and_blocks_nothing)
 {
     bucket.hanging_verb = "test";
