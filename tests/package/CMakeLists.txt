@@ -2,14 +2,15 @@
 # Tests of the Debian package. Each of them packages the programs of this build.
 set(environment QBD_BIN=${CMAKE_BINARY_DIR}/bin PYTHONDONTWRITEBYTECODE=1
   PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/lib/cluster:${CMAKE_SOURCE_DIR}/tests/kernel)
-foreach(name devices drives image lintian nbd_client needrestart piuparts portable_archive
-    portable_cluster portable_formats portable_guest proxmox readme systemd)
+foreach(name devices drives image lintian nbd_client nbd_client_silence needrestart piuparts
+    portable_archive portable_cluster portable_formats portable_guest proxmox readme systemd)
   python_test(package/${name} 3600 test_${name}.py)
   # They share the package and the Debian root, and the cached kernel with tests/kernel.
   set_tests_properties(package/${name} PROPERTIES LABELS package RESOURCE_LOCK vm
     ENVIRONMENT "${environment}")
 endforeach()
 set_property(TEST package/devices package/nbd_client APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
+set_property(TEST package/nbd_client_silence APPEND PROPERTY ENVIRONMENT QBD_KERNEL=newest)
 
 python_test(package/services 7200 test_services.py)
 set_tests_properties(package/services PROPERTIES LABELS package RUN_SERIAL ON

@@ -3,13 +3,14 @@
 
 The servers have the names and addresses of the README and the guide.
 """
+import base64
 import re
 import shlex
 from pathlib import Path
 
 from hosts import ip, make_host
 from machine import SMALL_EXT4, Machine
-from qbdtest import require, say, wait_until
+from qbdtest import require, run, say, wait_until
 
 # ifupdown is Debian's default. It takes the link down in a shutdown, and systemd-networkd does not.
 INTERFACES = "auto eth0\niface eth0 inet static\naddress 192.0.2.50/24\n"
@@ -96,6 +97,13 @@ class ClientMachine(Machine):
 
     def check_files(self):
         self.sh("sync; echo 3 >/proc/sys/vm/drop_caches; sha256sum --quiet -c sums; wc -l sums")
+
+
+def copy_certificates(t, m):
+    """Copies what `qbd client add` has written for app-1 to the machine."""
+    run(["tar", "-czf", t.path("app-1.tgz"), "-C", t.path("pki"), "app-1"])
+    archive = base64.b64encode(Path(t.path("app-1.tgz")).read_bytes()).decode()
+    m.sh(f"mkdir -p /etc/pki; base64 -d <<<{archive} | tar -xzm -C /etc/pki")
 
 
 def start_servers(t):

@@ -5,13 +5,12 @@
 It has systemd, the kernel's nbd driver and Debian's nbd-client, which uses TLS. Its kernel must be
 Linux 6.12, on which the unit must remove the device's I/O scheduler.
 """
-import base64
 import re
 
 import deb
-from client_machine import ClientMachine, cut_power, restore_power, start_servers
+from client_machine import ClientMachine, copy_certificates, cut_power, restore_power, start_servers
 from guide import guide
-from qbdtest import main, require, run
+from qbdtest import main, require
 
 MOUNT = "/srv/db"
 PKI = "/etc/pki"
@@ -39,10 +38,7 @@ def admit_and_mount(t, m, server):
     (recipe,) = section("Connect and mount")
     require(recipe in without_comments(printed).replace("VOLUME", "db"), "the guide differs")
 
-    run(["tar", "-czf", t.path("app-1.tgz"), "-C", t.path("pki"), "app-1"])
-    with open(t.path("app-1.tgz"), "rb") as f:
-        archive = base64.b64encode(f.read()).decode()
-    m.sh(f"mkdir -p {PKI}; base64 -d <<<{archive} | tar -xzm -C {PKI}")
+    copy_certificates(t, m)
 
     # A shutdown ends the scope of a login before it unmounts the file systems.
     m.sh(f"cat >recipe <<'END'\n{recipe}END")

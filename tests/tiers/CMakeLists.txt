@@ -221,7 +221,7 @@ set(rows
   "package/firewalls            nightly  -        -     150"
   "package/image                nightly  -        -     150"
   "package/readme               nightly  -        -     600"
-  "package/nbd_client           nightly  -        -     600"
+  "package/nbd_client*          nightly  -        -     600"
   "package/stock_client_*       nightly  -        -     600"
   "package/portable_guest       release  -        -     600"
   "package/portable_*           nightly  -        -     200"
