@@ -86,10 +86,11 @@ def frontend_stops(vm):
 def upgrade_finds_no_closer(vm):
     """The lock keeps the service away from the device until the front end has restarted."""
     vm.sh(f"{KILL_SERVICE}; kill -9 $({CLOSERS})")
-    vm.sh("socat -u PIPE OPEN:/run/qbd-attach-nbd0,setlk >/dev/null 2>&1 &")
+    vm.sh("socat -u PIPE OPEN:/run/qbd-attach-nbd0,setlk >/dev/null 2>&1 & echo $! >/holder")
     vm.expect('grep -q "POSIX.*:$(stat -c %i /run/qbd-attach-nbd0) " /proc/locks')
     vm.spawn("restart", "qbd host restart")
     vm.finish("restart")
+    vm.sh("grep -qx 32 /sys/block/nbd0/queue/max_sectors_kb && kill $(cat /holder)")
     vm.expect("grep -qx 1024 /sys/block/nbd0/queue/max_sectors_kb")
     keeps_writing(vm)
 
