@@ -36,12 +36,24 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
     problems_select(p, 0, NULL);
 }
 
+/* An empty disk that answers must not make an outage look like a cluster without volumes. */
+static bool all_data_is_silent(const struct health_input *in)
+{
+    const struct inventory *inv = in->inventory;
+    bool has_silent_disk = false;
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        has_silent_disk |= !inv->disks.at[i]->up && !inventory_is_removed(inv->disks.at[i]);
+
+    bool knows_nothing = !in->leader && inv->n_groups == 0;
+    return health_count_up(&inv->disks) == 0 || (has_silent_disk && knows_nothing);
+}
+
 static void check_daemons(const struct health_input *in, struct problems *p)
 {
     const struct inventory *inv = in->inventory;
-    if (health_count_up(&inv->disks) == 0) {
+    if (all_data_is_silent(in)) {
         problems_add(p, HEALTH_ERROR, "no_answer", "", "Check the disks' daemons and the network.",
-                     "the state of the volumes is unknown until a disk serves");
+                     "the state of the volumes is unknown until a disk with data serves");
         health_blame_silence(in, NULL, "no_answer", "", p);
     }
 

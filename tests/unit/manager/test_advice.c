@@ -63,6 +63,22 @@ TEST(daemons_are_started_again)
     expect_healthy();
 }
 
+TEST(an_empty_disk_hides_no_outage_and_founds_no_catalog)
+{
+    ask("PATCH /v1/settings {'rebalance':'off'}");
+    add_disk("h1", RIG_DISK_BYTES);
+    power_off("d1 d2 d3");
+    pass_s(30);
+    expect_problem("no_answer", "", "");
+
+    json_t *error =
+        json_object_get(ask_manager("m1", "POST /v1/catalog {'rebuild':true}"), "error");
+    assert_non_null(strstr(json_text(error, "message"), "does not answer"));
+
+    start("d1 d2 d3");
+    expect_healthy();
+}
+
 TEST(a_disk_is_no_cause_for_a_volume_that_it_does_not_have)
 {
     static const char *const disks[] = {"d4", "d5"};

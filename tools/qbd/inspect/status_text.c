@@ -42,7 +42,9 @@ static void print_volumes(FILE *f, json_t *status)
     int64_t may_fail = json_number_or(volumes, "may_fail", 0);
     const char *separator = " (";
     if (number(volumes, "total") == 0) {
-        fputs(number(json_object_get(status, "disks"), "up") ? "none" : "unknown", f);
+        json_t *disks = json_object_get(status, "disks");
+        bool all_answer = number(disks, "up") > 0 && number(disks, "up") == number(disks, "total");
+        fputs(all_answer || *json_text(status, "leader") ? "none" : "unknown", f);
         return;
     }
 
