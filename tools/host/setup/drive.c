@@ -10,6 +10,7 @@
 
 #include <blkid.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <linux/fs.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
@@ -295,12 +296,24 @@ static int examine_formatted(const struct host *h, struct given_drive *d, const 
     return mounted ? 0 : check_unused(d, why);
 }
 
-/* lsblk prints "sdb", which would become a new directory. */
+static bool looks_like_drive(const char *path)
+{
+    static const char *const patterns[] = {"dev/*", "[sv]d[a-z]", "[sv]d[a-z][0-9]", "xvd[a-z]",
+                                           "nvme[0-9]n[0-9]*"};
+    for (size_t i = 0; i < ARRAY_LEN(patterns); i++)
+        if (fnmatch(patterns[i], path, 0) == 0)
+            return true;
+    return false;
+}
+
+/* lsblk prints "sdb", which would become a new directory, also on a host without that drive. */
 static int check_not_abbreviated(const char *path, struct why *why)
 {
     char full[PATH_MAX];
-    snprintf(full, sizeof full, "/dev/%s", path);
-    if (!strchr(path, '/') && access(path, F_OK) < 0 && disk_at(full))
+    snprintf(full, sizeof full, "%s%s", strncmp(path, "dev/", 4) == 0 ? "/" : "/dev/", path);
+
+    bool names_drive = looks_like_drive(path) || (!strchr(path, '/') && disk_at(full));
+    if (names_drive && access(path, F_OK) < 0)
         return why_set(why, "%s is ambiguous; write %s for the drive, or ./%s for a new directory",
                        path, full, path);
     return 0;
