@@ -19,6 +19,7 @@ const struct field settings_record_fields[] = {
     {FIELD("chosen_class", settings_record, chosen_class)},
     {FIELD("backups_paused", settings_record, backups_paused)},
     {FIELD("paused_by", settings_record, paused_by)},
+    {FIELD("restore_unfinished", settings_record, restore_unfinished)},
     {0},
 };
 

@@ -31,7 +31,8 @@ struct settings_record {
     const char *default_schedule; /* The name of a template, or "". */
     const char *chosen_class;     /* The default class that the manager has chosen, or "". */
     bool backups_paused;          /* See backup_pause_is_on(). */
-    const char *paused_by; /* It identifies the restore that has begun the pause, or is "". */
+    const char *paused_by;   /* It identifies the restore that has begun the pause, or is "". */
+    bool restore_unfinished; /* That restore has not brought back all of its volumes. */
 };
 
 extern const struct field settings_record_fields[];

@@ -130,7 +130,7 @@ struct health_input {
     struct host_reports host_reports;
     json_t *late_hosts;   /* The names of the storage hosts that may lack a removal. */
     json_t *host_records; /* A host -> its record, for host_record_decode(). */
-    bool backups_are_paused;
+    bool backups_are_paused, restore_is_unfinished;
     struct leftovers leftovers;
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */

@@ -35,6 +35,11 @@ struct schedule_counts health_check_schedules(const struct health_input *in, str
     }
     problems_select(p, 0, NULL);
 
+    if (in->restore_is_unfinished)
+        problems_add(p, HEALTH_WARNING, "restore_unfinished", "",
+                     "Wait for the restore, or repeat it if it has ended. To go on without the "
+                     "missing volumes, " DO_RESUME_BACKUPS ", which then has to be forced.",
+                     "the restore of this cluster has not brought back all of its volumes");
     if (in->expiry_error)
         problems_add(p, HEALTH_WARNING, "expiry_failed", "",
                      "Remove the cause. The manager tries again by itself.",

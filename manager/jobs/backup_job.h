@@ -136,8 +136,9 @@ bool backup_jobs_admit(struct backup_jobs *jobs, const json_t *query);
 /* Returns true while the cluster must not write to any target. A cluster that was restored from
  * backups has the schedules of the original, which may still run. `c` may be NULL. */
 bool backup_pause_is_on(const struct catalog *c);
+bool backup_restore_is_unfinished(const struct catalog *c); /* `c` may be NULL. */
 /* `by` identifies the restore that begins the pause, or is "". It fails like catalog_update(). */
-MUST_USE int backup_pause_set(struct catalog *c, bool is_on, const char *by);
+MUST_USE int backup_pause_set(struct catalog *c, bool is_on, const char *by, bool is_unfinished);
 
 /* ---- backup_request.c ---- */
 

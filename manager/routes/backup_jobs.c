@@ -155,8 +155,12 @@ void route_get_backup_pause(struct api_request *rq)
 void route_pause_backups(struct api_request *rq)
 {
     const char *restore;
-    if (!request_unpack(rq, "{ss}", "restore", &restore))
+    int is_unfinished = 0;
+    if (!request_unpack(rq, "{ss s?b}", "restore", &restore, "unfinished", &is_unfinished))
         return;
+
+    struct settings_record before = settings_record_get(rq->catalog);
+    rq->without_event |= before.backups_paused && strcmp(before.paused_by, restore) == 0;
 
     if (strlen(restore) >= NAME_MAX_BYTES)
         api_fail(rq, 400, "invalid", "the member restore must be shorter than %u bytes",
@@ -166,14 +170,22 @@ void route_pause_backups(struct api_request *rq)
                  "the restore of a cluster needs format level %u; install this version on all "
                  "storage hosts, and " DO_UPGRADE,
                  BACKUP_PAUSE_LEVEL);
-    else if (request_check_stored(rq, backup_pause_set(rq->catalog, true, restore)))
+    else if (request_check_stored(rq, backup_pause_set(rq->catalog, true, restore, is_unfinished)))
         api_reply_when_durable(rq, 200, describe_pause(rq->catalog));
 }
 
 void route_resume_backups(struct api_request *rq)
 {
+    /* The next saved configuration would lack the missing volumes, and replace the original's. */
+    if (backup_restore_is_unfinished(rq->catalog) && !request_has_flag(rq, "force")) {
+        api_fail(rq, 409, "refused",
+                 "the restore of this cluster is unfinished, and cannot be repeated after this; "
+                 "repeat it first, or " DO_FORCE " to go on without the missing volumes");
+        return;
+    }
+
     bool was_paused = backup_pause_is_on(rq->catalog);
     rq->without_event = !was_paused;
-    if (!was_paused || request_check_stored(rq, backup_pause_set(rq->catalog, false, "")))
+    if (!was_paused || request_check_stored(rq, backup_pause_set(rq->catalog, false, "", false)))
         api_reply_when_durable(rq, 200, json_pack("{sb}", "changed", was_paused));
 }

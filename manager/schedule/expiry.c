@@ -59,9 +59,9 @@ void expiry_begin(struct scheduler *s, const struct schedule *schedule)
     e.due_s = schedule->due_s;
 
     /* The runs that it has missed in the trash count too. That rests on the date, which may be
-     * wrong, so the newest backup stays for one more interval. */
-    if (schedule->due_s <= now_s) {
-        uint64_t n_missed = (now_s - schedule->due_s) / schedule->every_s + 1;
+     * wrong, so the newest backup stays for one more interval. So does an only backup. */
+    if (schedule->due_s <= now_s || schedule->keep_backups == 1) {
+        uint64_t n_missed = minus_u64(now_s, schedule->due_s) / schedule->every_s + 1;
         e.n_missed = min_u64(n_missed, schedule->keep_backups - 1);
         e.due_s = now_s + schedule->every_s;
     }

@@ -202,6 +202,7 @@ void overview_take(struct manager *m, struct overview *overview)
     overview->in.host_records = catalog_all(m->term.catalog, HOST_KIND);
     overview->in.late_hosts = late_hosts(m, true);
     overview->in.backups_are_paused = backup_pause_is_on(m->term.catalog);
+    overview->in.restore_is_unfinished = backup_restore_is_unfinished(m->term.catalog);
 
     overview->in.is_hidden = is_hidden;
     overview->in.facts_of = facts_of;

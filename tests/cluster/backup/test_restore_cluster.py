@@ -20,6 +20,8 @@ def prunes(t, c):
     for name in "first", "second":
         c.tool("snapshot", "create", f"manual@{name}")
         c.tool("backup", "create", f"manual@{name}", target)
+    unconfirmed = c.tool("backup", "prune", target, "--keep", 0, check=False)
+    require("this leaves no backup of manual" in unconfirmed.stderr, unconfirmed)
     c.tool("backup", "prune", target, "manual@second", "--yes")
     require(last_backup() == "first", last_backup())
     c.tool("backup", "prune", target, "manual@first", "--yes")
@@ -52,6 +54,9 @@ def scenario(t):
     say("the restore is killed, and its repetition leaves the finished volume alone")
     before = lost.files_of(target)
     lost.kill_restore(t, new, "a", target, "--key-file", key)
+    refused(new.tool("schedule", "resume", "--all", check=False), "unfinished")
+    shown = new.tool("status", check=False).stdout
+    require("has not brought back all of its volumes" in shown, shown)
     images["a"] = lost.fill(t, new, "a")
     result = new.tool("backup", "restore", target, "--all", "--key-file", key)
     require("scratch has no backup" in result.stderr, result)

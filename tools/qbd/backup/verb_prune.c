@@ -81,6 +81,43 @@ static void spare_sole_origins(struct invocation *in, struct choice *c, json_t *
     }
 }
 
+static bool keeps_lineage(struct invocation *in, const struct choice *c, const struct tag *lineage)
+{
+    for (size_t i = 0; i < c->list.n; i++)
+        if (tag_equal(&c->list.backup[i].lineage, lineage) && !has_expired(in, c, i))
+            return true;
+    return false;
+}
+
+static bool is_restored(json_t *volumes, const struct backup *b)
+{
+    struct backup_reference reference = backup_reference_of(b);
+    size_t n_volume_bytes = strcspn(reference.s, "@") + 1;
+    for (size_t i = 0; i < json_array_size(volumes); i++)
+        if (strncmp(json_text(json_array_get(volumes, i), "restored_from"), reference.s,
+                    n_volume_bytes) == 0)
+            return true;
+    return false;
+}
+
+/* After the restore of a cluster, a pattern for the old one also matches the volumes that have not
+ * come back. */
+static void warn_of_last_backups(struct invocation *in, const struct choice *c, json_t *volumes)
+{
+    struct tags seen = {0};
+    for (size_t i = c->list.n; i-- > 0;) {
+        const struct backup *b = &c->list.backup[i];
+        if (!b->is_chosen || !backup_is_loaded(b) || tags_have(&seen, &b->lineage))
+            continue;
+
+        tags_add(&seen, &b->lineage);
+        if (!is_restored(volumes, b) && !keeps_lineage(in, c, &b->lineage))
+            fprintf(stderr, "%s: warning: this leaves no backup of %s\n", in->name,
+                    b->manifest.volume);
+    }
+    free(seen.tag);
+}
+
 /* Asks the user to confirm the loss of the expired backups, and of the data that --force frees. */
 static int confirm_loss(struct invocation *in, const struct choice *c)
 {
@@ -375,7 +412,12 @@ static int prune_chosen(struct invocation *in, struct choice *c)
 
     if (in->option[VERB_KEEP])
         spare_sole_origins(in, c, volumes);
-    if (spare_open_backups(in, c) < 0 || confirm_loss(in, c) < 0)
+    if (spare_open_backups(in, c) < 0)
+        return -1;
+
+    if (in->option[VERB_KEEP] && !in->option[VERB_YES])
+        warn_of_last_backups(in, c, volumes);
+    if (confirm_loss(in, c) < 0)
         return -1;
 
     int err = check_kept(in, c) < 0 ? -1 : delete_expired(in, c, deleted);

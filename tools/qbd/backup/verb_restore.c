@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup restore. */
+#include "base/proto/client_list.h"
 #include "base/util/text.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
@@ -108,10 +109,15 @@ static int restore_as(struct invocation *in, struct choice *c, const struct back
                           "the volume has zeroes there, so check its contents before you use it");
     }
 
-    return output_result(in, invocation_keep(in, volume),
-                         "restored %s as the volume %s: %s, with %s of data", backup_label(b).s,
-                         name, units_size(b->manifest.size_bytes).s,
-                         units_size(b->manifest.data_bytes).s);
+    /* The list is that of the backup, so it may have a client that was removed later. */
+    char clients[LABEL_CLIENTS_BYTES] = "";
+    if (!rq.clients && strcmp(name, b->manifest.volume) == 0)
+        client_list_join(clients, json_object_get(volume, "clients"));
+
+    return output_result(
+        in, invocation_keep(in, volume), "restored %s as the volume %s: %s, with %s of data%s%s",
+        backup_label(b).s, name, units_size(b->manifest.size_bytes).s,
+        units_size(b->manifest.data_bytes).s, *clients ? "\nits clients are " : "", clients);
 }
 
 static int restore_chosen(struct invocation *in, struct choice *c)

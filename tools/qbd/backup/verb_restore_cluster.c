@@ -4,7 +4,8 @@
  * It pauses the backups, applies the settings, the templates and the users, and then restores one
  * volume after the other. The cluster holds all progress, so any host can repeat the command:
  *
- * - The pause names the restore, and tells its volumes from those of a cluster in use.
+ * - The pause names the restore, and tells its volumes from those of a cluster in use. It also
+ *   says whether the restore is unfinished.
  * - A volume gets `restored_from` with its final name, and is never written again.
  * - It gets `last_backup` when it also has its schedules. Its properties then stay as they are. */
 #include "base/proto/client_list.h"
@@ -176,15 +177,21 @@ static int check_cluster(struct cluster_restore *r)
 
 /* ---- the restore ---- */
 
+static int pause_backups(struct cluster_restore *r, bool is_unfinished)
+{
+    json_t *body = json_pack("{ss sb}", "restore", r->identity, "unfinished", is_unfinished);
+    return verb_call(r->in, "PUT", body, "/v1/backup-pause") ? 0 : -1;
+}
+
 /* The pause is durable before the first template or schedule exists. Once a volume is restored, the
  * user may have changed the settings, so a repetition leaves them alone. */
 static int prepare_cluster(struct cluster_restore *r)
 {
     struct invocation *in = r->in;
+    if (pause_backups(r, true) < 0)
+        return -1;
     if (r->finished_volume)
         return 0;
-    if (!verb_call(in, "PUT", json_pack("{ss}", "restore", r->identity), "/v1/backup-pause"))
-        return -1;
 
     json_t *reply;
     do {
@@ -417,7 +424,8 @@ static int plan_and_restore(struct cluster_restore *r)
     if (r->widens_access &&
         verb_confirm(in, "trusts a target without a key to widen the access to the volumes") < 0)
         return -1;
-    if (prepare_cluster(r) < 0 || restore_volumes(r) < 0)
+    if (prepare_cluster(r) < 0 || restore_volumes(r) < 0 ||
+        (count(&r->plan, PLANNED_FAILED) == 0 && pause_backups(r, false) < 0))
         return why_append(&in->why, "the restore is incomplete; repeat it to continue");
     return conclude(r);
 }

@@ -284,7 +284,8 @@ static int resume_schedules(struct invocation *in)
     if (!in->option[VERB_ALL_SCHEDULES])
         options_fail("add --all, because the pause covers all schedules");
 
-    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/backup-pause");
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/backup-pause%s",
+                              in->option[VERB_FORCE] ? "?force=true" : "");
     return output_result(in, reply, "%s",
                          json_flag(reply, "changed")
                              ? "resumed the backups; this cluster writes to its targets again"
@@ -314,9 +315,10 @@ int command_schedule(int argc, char **argv)
         {"delete", "[VOLUME]", "End a schedule, and keep its snapshots and backups",
          delete_schedule, .options = {VERB_JSON, VERB_SCHEDULE, VERB_YES, VERB_TEMPLATE}},
         {"resume", "", "End the pause of the backups after the restore of a cluster",
-         resume_schedules, .options = {VERB_JSON, VERB_ALL_SCHEDULES},
+         resume_schedules, .options = {VERB_JSON, VERB_ALL_SCHEDULES, VERB_FORCE},
          .details = "After qbd backup restore --all, the cluster writes to no target. Do not "
-                    "resume a cluster that you have restored only as a test."},
+                    "resume a cluster that you have restored only as a test. --force goes on "
+                    "without the volumes that the restore has not brought back."},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

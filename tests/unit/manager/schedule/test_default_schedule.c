@@ -273,6 +273,23 @@ TEST(the_pause_holds_back_backups_expiry_and_saves_under_any_leader)
     assert_int_equal(bucket.n_saves, n_saves + 1);
 }
 
+/* Advice: restore_unfinished */
+TEST(an_unfinished_restore_is_a_problem_and_keeps_the_pause)
+{
+    ask("PUT /v1/backup-pause {'restore':'old','unfinished':true}");
+    change_leader();
+    expect_problem("restore_unfinished", NULL, "repeat it");
+    expect_refusal("is unfinished", "DELETE /v1/backup-pause");
+
+    ask("PUT /v1/backup-pause {'restore':'old','unfinished':false}");
+    expect_healthy();
+    assert_true(json_flag(ask("GET /v1/backup-pause"), "paused"));
+
+    ask("PUT /v1/backup-pause {'restore':'old','unfinished':true}");
+    ask("DELETE /v1/backup-pause?force=true");
+    expect_healthy();
+}
+
 /* Advice: config_not_saved */
 TEST(the_configuration_is_saved_after_a_change_and_again_after_a_failure)
 {
@@ -304,6 +321,18 @@ TEST(the_backups_stay_in_the_trash_and_the_newest_outlasts_it)
     pass_s(5);
     assert_int_equal(target_count_backups(db), 1);
     pass_s(EVERY_S);
+    assert_int_equal(target_count_backups(db), 0);
+}
+
+TEST(an_only_backup_outlasts_its_volume_by_an_interval)
+{
+    ask("PUT /v1/schedule-templates/gold {'every':'60s','keep':1,'target':'/b','keep_backups':1}");
+    ask("PATCH /v1/settings?accept=none {'default-schedule':'gold'}");
+    pass_s(110);
+    destroy(db);
+    pass_s(50);
+    assert_int_equal(target_count_backups(db), 1);
+    pass_s(20);
     assert_int_equal(target_count_backups(db), 0);
 }
 
