@@ -306,7 +306,7 @@ TEST(a_volume_that_outgrows_its_new_class_leaves_room_there)
     pass_s(240);
 
     expect_problem("no_placement", NULL, "Free space there");
-    assert_in_range(json_count(ask("GET /v1/disks/d1"), "fill_percent"), 50, 72);
+    assert_in_range(json_count(ask("GET /v1/disks/d1"), "fill_percent"), 50, 69);
     assert_string_equal(json_text(ask("GET " VOLUME, media), "health"), "healthy");
 }
 
