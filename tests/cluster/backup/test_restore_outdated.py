@@ -75,7 +75,7 @@ def early_prune(new, cluster, target):
         return [b["volume"] for b in new.json("backup", "list", target, f"{cluster}/*")]
 
     new.tool("schedule", "delete", "db", "--yes")
-    new.tool("schedule", "resume", "--all")
+    new.tool("schedule", "resume", "--all", "--force")  # It lacks the volume of the second target.
     require(prune() == ["db"], "the only backup of db is gone, or another one has stayed")
     new.tool("backup", "create", "db", target)
     require(prune() == [], "a backup has stayed")

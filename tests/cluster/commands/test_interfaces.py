@@ -218,11 +218,11 @@ def use_backup_jobs(call, target):
     call("PUT", VOLUME + "/last-backup", report | {"deleted": True})
     call("PUT", VOLUME + "/last-backup", report)
     call("PUT", VOLUME + "/open-share")
-    call("PUT", "/v1/backup-pause", {"restore": "old"})
+    call("PUT", "/v1/backup-pause", {"restore": "old", "unfinished": True})
     call("GET", "/v1/backup-pause")
     call("GET", "/v1/config?identities=true")
     call("POST", "/v1/config", {"version": 1, "backups_paused": True})
-    call("DELETE", "/v1/backup-pause")
+    call("DELETE", "/v1/backup-pause?force=true")
 
 
 def use_draft(call):

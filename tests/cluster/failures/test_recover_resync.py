@@ -71,6 +71,7 @@ def scenario(t):
         require(values <= allowed, f"MiB {i} is wrong after: {text}")
 
     # The backup from before the recovery has data that the volume has lost.
+    c.tool("recover", "--catalog", "--i-accept-data-loss")
     c.restart("manager-1")
     c.leader()
     require(not c.json("backup", "create", "db", t.path("backups"))["parent"], "it is incremental")

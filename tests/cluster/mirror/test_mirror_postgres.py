@@ -82,8 +82,8 @@ def scenario(t):
     data = sum(a.json("volume", "show", volume)["used_bytes"] for volume in VOLUMES)
     say(f"the way back has moved {moved} of {data} bytes ({100 * moved / data:.2f} %)")
     require(0 < moved < data / 20, "that is not under 5 %")
-    for volume in VOLUMES:
-        run(["qemu-img", "compare", a.uri(volume), b.uri(f"{volume}@last")], timeout=600)
+    for volume in VOLUMES:  # The forced demotion has barred this machine from writing at a.
+        run(["qemu-img", "compare", a.uri(f"{volume}+ro"), b.uri(f"{volume}@last")], timeout=600)
     (diverged,) = a.mirror()["diverged_snapshots"]
     a.qbd("volume", "clone", f"db,wal@{diverged}", "old-db,old-wal")
     say(f"{diverged} has {check_copy(last, *uris(a, 'old-'))} transactions")
