@@ -88,6 +88,7 @@ ROWS = [
     Row(FOLLOW, "kept snapshots,history", needs_yes=True),
     Row("schedule delete db --name nightly", "schedule", (FOLLOW,)),
     Row("schedule delete --template nightly", undo=(TEMPLATE, FOLLOW)),
+    Row("schedule resume --all"),
     Row("volume create wal 4M"),
     Row("schedule set db,wal --name pair --every 1d --keep 2"),
     Row("schedule set wal --name pair --every 1d --keep 2", "schedule", needs_yes=True),
