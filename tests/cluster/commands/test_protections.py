@@ -324,6 +324,7 @@ def play(world, row, before):
     text = result.stderr
     if row.needs_yes:
         require(result.returncode == 1 and "--yes" in text, f"it must ask for --yes: {result}")
+        text += result.stdout  # qbd config apply names the protections in its plan.
         result = in_script([*argv, "--yes"])
         text += result.stderr
     say(f"{row.command}\n{text}".strip())
