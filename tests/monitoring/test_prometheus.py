@@ -23,6 +23,7 @@ from hosts import Host, loopback_address  # noqa: E402
 from qbdtest import SKIPPED, Failure, main, require, say, wait_until  # noqa: E402
 
 MONITORING = os.path.join(ROOT, "tools", "packaging", "monitoring")
+RULES = os.path.join(ROOT, "tools", "packaging", "helm", "qbd-csi", "files")
 IOPS = 100
 
 
@@ -34,7 +35,7 @@ def configuration(t, hosts):
         f.write(hosts[0].qbd("cluster", "token", "--role", "viewer").stdout)
     shutil.copy(f"{hosts[0].dir}/tls/ca-cert.pem", t.path("qbd-ca.pem"))
     changes = {f"192.0.2.{11 + i}": host.address for i, host in enumerate(hosts)}
-    changes |= {"/etc/prometheus": t.dir, "/usr/share/qbd/monitoring": MONITORING, "30s": "5s"}
+    changes |= {"/etc/prometheus": t.dir, "/usr/share/qbd/monitoring": RULES, "30s": "5s"}
     for old, new in changes.items():
         require(old in text, f"the configuration in the guide lacks {old}")
         text = text.replace(old, new)
@@ -135,7 +136,10 @@ def check_rules(prometheus, disk):
         }
 
     expected = {("QbdRedundancyLost", None), ("QbdProblem", disk)}
-    wait_until(f"these alerts are pending: {expected}", lambda: expected <= active(), 120, 0.5)
+    try:
+        wait_until(f"these alerts are pending: {expected}", lambda: expected <= active(), 120, 0.5)
+    finally:
+        say(f"the alerts: {active()}")
     require(("QbdMetricsMissing", None) not in active(), "the metrics count as missing")
     for rule in prometheus.get("rules")["groups"][0]["rules"]:
         require(rule["health"] == "ok", f"{rule['name']}: {rule.get('lastError')}")
