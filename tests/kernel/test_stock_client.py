@@ -217,7 +217,8 @@ def failed_device_is_named(vm, storage):
     vm.sh(KEEP_OPEN)
     vm.signal_frontend("STOP")
     vm.spawn("put", PUT)
-    vm.expect("grep -q 1 /sys/block/nbd9/inflight")
+    # If the adoption was still replacing the socket, the write reaches its time limit at once.
+    vm.expect("grep -q 1 /sys/block/nbd9/inflight || test -s /run/put.status")
     vm.kill_frontend()
     vm.finish("put", 1)
 
