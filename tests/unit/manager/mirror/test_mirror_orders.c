@@ -320,6 +320,8 @@ static void write_while_admitted(const char *step)
 
 TEST(a_demotion_keeps_the_last_acknowledged_write)
 {
+    /* The forced demotion would bar a writer that has the lock. */
+    ask("PATCH " VOLUME " {'multi_writer':true}", volume_id(A, "wal"));
     ask("POST " VOLUME "/attachment {'host':'h1'}", volume_id(A, "db"));
     expect_words(refusal_of(A, "POST /v1/mirrors/demote {" LIST "}"), "attached to h1");
     run_faults.before = write_while_admitted;
