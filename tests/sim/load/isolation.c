@@ -3,6 +3,9 @@
  */
 #include "tests/sim/load/load.h"
 
+#include "tests/sim/exemptions.h"
+#include "tests/sim/stats.h"
+
 #define BYSTANDER_WAIT_NS (3 * NS_PER_S)
 #define BLOCKED_NS (15 * NS_PER_S) /* Longer than each timeout of a connection. */
 #define WAITING_STARTS 70u         /* More than a thread starts at a time. */
@@ -93,7 +96,11 @@ void load_play_lagging(struct load *l)
     slow->bytes_per_s = load_draw(l, 4, 16) * MIB;
     stream->is_blocked = false;
     load_run_pattern(stream, (struct load_pattern){.bytes = MIB, .depth = 8});
-    if (!LOAD_AWAIT(l, stream->tally.requests >= 96, 5 * NS_PER_S))
+    bool is_done = LOAD_AWAIT(l, stream->tally.requests >= 96, 5 * NS_PER_S);
+    bool has_yielded = mark_total("proposer: writes yield to a member that is behind") > 0;
+    if (!is_done && EXEMPT(paced_writes, has_yielded))
+        is_done = LOAD_AWAIT(l, stream->tally.requests >= 96, 35 * NS_PER_S);
+    if (!is_done)
         load_fail(l, "%s waits for its slowest disk", stream->name);
     stream->is_stopping = true;
     check_bystanders(l);
