@@ -146,6 +146,7 @@ TEST(only_copies_tell_the_space)
 /* The witness misses only the stable slot, so its log gives no reason to open the volume. */
 TEST(a_closed_volume_is_opened_for_its_witness)
 {
+    turn_lock_off(); /* The lock of an absent writer would be another reason. */
     make_d3_the_witness();
     ask("POST /v1/volumes {'name':'other','size_bytes':4096}");
     power_off("d2");
