@@ -40,12 +40,8 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
 static bool all_data_is_silent(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
-    bool has_silent_disk = false;
-    for (uint32_t i = 0; i < inv->disks.n; i++)
-        has_silent_disk |= !inv->disks.at[i]->up && !inventory_is_removed(inv->disks.at[i]);
-
     bool knows_nothing = !in->leader && inv->n_groups == 0;
-    return health_count_up(&inv->disks) == 0 || (has_silent_disk && knows_nothing);
+    return health_count_up(&inv->disks) == 0 || (knows_nothing && inventory_find_silent_disk(inv));
 }
 
 static void check_daemons(const struct health_input *in, struct problems *p)

@@ -221,4 +221,13 @@ uint64_t inventory_member_bytes(const struct inventory_member *m);
  * temporary fragments. */
 uint64_t inventory_temporary_bytes(const struct inventory_member *m);
 
+/* Returns a disk of the cluster that does not answer, or NULL. */
+static inline const struct inventory_node *inventory_find_silent_disk(const struct inventory *inv)
+{
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        if (!inv->disks.at[i]->up && !inventory_is_removed(inv->disks.at[i]))
+            return inv->disks.at[i];
+    return NULL;
+}
+
 #endif

@@ -107,15 +107,6 @@ static const struct inventory_node *choose_first_disk(const struct inventory *in
     return best;
 }
 
-/* Returns a disk of the cluster that does not answer, or NULL. */
-static const struct inventory_node *find_silent_disk(const struct inventory *inv)
-{
-    for (uint32_t i = 0; i < inv->disks.n; i++)
-        if (!inv->disks.at[i]->up && !inventory_is_removed(inv->disks.at[i]))
-            return inv->disks.at[i];
-    return NULL;
-}
-
 static operation_step_fn poll_before_founding;
 
 /* Creates a catalog whose generation is above all known ones, unless the present catalog can still
@@ -126,7 +117,7 @@ static void check_and_found(struct operation *op)
     struct manager *m = op->manager;
     const struct inventory_group *g = inventory_find_catalog(m->inventory);
     const struct inventory_node *disk = choose_first_disk(m->inventory);
-    const struct inventory_node *silent = find_silent_disk(m->inventory);
+    const struct inventory_node *silent = inventory_find_silent_disk(m->inventory);
 
     uint64_t reported = g ? g->membership.label.generation : 0;
     uint64_t highest = max_u64(reported, book_settings(m->book).generation);

@@ -59,7 +59,8 @@ void expiry_begin(struct scheduler *s, const struct schedule *schedule)
     e.due_s = schedule->due_s;
 
     /* The runs that it has missed in the trash count too. That rests on the date, which may be
-     * wrong, so the newest backup stays for one more interval. So does an only backup. */
+     * wrong, so the newest backup stays for one more interval. It also does if the schedule keeps
+     * only one backup, which the next run would otherwise delete at once. */
     if (schedule->due_s <= now_s || schedule->keep_backups == 1) {
         uint64_t n_missed = minus_u64(now_s, schedule->due_s) / schedule->every_s + 1;
         e.n_missed = min_u64(n_missed, schedule->keep_backups - 1);
