@@ -461,7 +461,7 @@ def try_late_ports(parties, late, is_open):
         there = copy.copy(api)
         there.address = Api(late).address
         there.headers = {k: v for k, v in api.headers.items() if k != "Origin"}
-        response, reply = there.call("GET", "/v1/settings")
+        response, reply = there.call("GET", "/v1/settings", expected=503)
         yield party, f"the API ({reply})", is_open and party in READERS, response.status == 200
 
 

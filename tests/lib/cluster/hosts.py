@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 
-from qbdtest import BIN, QBD, SCALE, SKIPPED, Installation, require, run, say, wait_until
+from qbdtest import BIN, QBD, SCALE, SKIPPED, Installation, exchange, require, run, say, wait_until
 
 SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
 # On a slow machine, a command can print "verified 1 MiB of 5 MiB, 1 MiB/s" before its error.
@@ -221,18 +221,15 @@ class Api:
         c.connect()
         return c
 
-    def call(self, method, path, body=None):
+    def call(self, method, path, body=None, expected=None):
         """Returns the response and its decoded body."""
-        c = self.connect()
-        c.request(method, path, json.dumps(body) if isinstance(body, dict) else body, self.headers)
-        response = c.getresponse()
-        text = response.read().decode()
-        c.close()
+        body = json.dumps(body) if isinstance(body, dict) else body
+        response, text = exchange(self.connect, method, path, body, self.headers, expected)
         is_json = response.getheader("Content-Type") == "application/json"
         return response, json.loads(text) if is_json else text
 
     def expect(self, status, method, path, body=None, code=None):
-        response, reply = self.call(method, path, body)
+        response, reply = self.call(method, path, body, status)
         what = f"{method} {path[:80]} {str(body)[:200]}: {response.status} {reply}"
         require(response.status == status, f"expected {status}: {what}")
         require(status < 400 or reply["error"]["message"], what)

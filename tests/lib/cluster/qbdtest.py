@@ -81,6 +81,26 @@ def wait_until(what, condition, timeout=30.0, pause=0.02):
         time.sleep(pause and max(pause, min(waited / 4, LONGEST_PAUSE_S)))
 
 
+def exchange(connect, method, path, body, headers, expected=None):
+    """Sends a request to the API. Returns the response and its text.
+
+    A stall of the disks leaves the cluster without a leader for a moment. A request that is refused
+    for this reason has changed nothing, so it is repeated, unless `expected` is its status.
+    """
+
+    def send():
+        with contextlib.closing(connect()) as connection:
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            text = response.read().decode()
+
+        is_leaderless = response.status == 503 and '"no_leader"' in text
+        require(not is_leaderless or response.status == expected, f"{method} {path}: {text}")
+        return response, text
+
+    return eventually(send)
+
+
 def eventually(check, timeout=30.0):
     """Repeats a check of a state that may need time. Returns its result, or its last failure."""
     until = time.monotonic() + timeout * WAIT_SCALE
@@ -261,12 +281,15 @@ class Cluster(Installation):
 
     def call(self, method, path, body=None):
         """Sends a request to the leader's API. Returns the status and the text of the reply."""
-        connection = http.client.HTTPConnection("qbd")
-        connection.sock = connect_tls(self.dir, self.node(self.leader())["client_address"])
-        headers = {"Content-Type": "application/json"}
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
-        with connection.getresponse() as response:
-            return response.status, response.read().decode()
+
+        def connect():
+            connection = http.client.HTTPConnection("qbd")
+            connection.sock = connect_tls(self.dir, self.node(self.leader())["client_address"])
+            return connection
+
+        body = None if body is None else json.dumps(body)
+        response, text = exchange(connect, method, path, body, {"Content-Type": "application/json"})
+        return response.status, text
 
     def create(self, volume, size="64M", *args):
         """Creates a volume and returns its URI."""

@@ -6,7 +6,7 @@ import json
 import subprocess
 import urllib.parse
 
-from qbdtest import QBD, SCALE, require, wait_until
+from qbdtest import QBD, SCALE, exchange, require, wait_until
 
 
 def add_user(c, name, password, *options, verb="add", check=True):
@@ -30,17 +30,16 @@ class Browser:
         other.headers = {k: v for k, v in (self.headers | headers).items() if v is not None}
         return other
 
-    def call(self, method, path, body=None):
-        """Returns the response and its decoded body."""
+    def connect(self):
         options = {"timeout": 60 * SCALE, "source_address": (self.source, 0)}
         if self.context:
-            c = http.client.HTTPSConnection(self.address, context=self.context, **options)
-        else:
-            c = http.client.HTTPConnection(self.address, **options)
-        c.request(method, path, None if body is None else json.dumps(body), self.headers)
-        response = c.getresponse()
-        text = response.read().decode()
-        c.close()
+            return http.client.HTTPSConnection(self.address, context=self.context, **options)
+        return http.client.HTTPConnection(self.address, **options)
+
+    def call(self, method, path, body=None, expected=None):
+        """Returns the response and its decoded body."""
+        body = None if body is None else json.dumps(body)
+        response, text = exchange(self.connect, method, path, body, self.headers, expected)
         if response.getheader("Set-Cookie"):
             self.set_cookie = response.getheader("Set-Cookie")
             self.headers["Cookie"] = self.set_cookie.split(";")[0]
@@ -48,7 +47,7 @@ class Browser:
         return response, json.loads(text) if is_json else text
 
     def expect(self, status, method, path, body=None, code=None):
-        response, reply = self.call(method, path, body)
+        response, reply = self.call(method, path, body, status)
         what = f"{method} {path} with {self.headers}: {response.status} {reply}"
         require(response.status == status, f"expected {status}: {what}")
         require(not code or reply["error"]["code"] == code, what)
