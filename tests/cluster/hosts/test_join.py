@@ -67,8 +67,8 @@ def bad_input(t, a, token):
     refused(a.init(a.disk(9), check=False), "already belongs to a cluster")
     refused(a.qbd("disk", "add", other.disk(), check=False), "disk of another cluster")
     refused(x.qbd("disk", "add", x.disk(), check=False), "belongs to no cluster")
-    for mistyped in "dev/sdz", "sdz":
-        refused(a.qbd("disk", "add", mistyped, check=False), "write /dev/sdz for the drive")
+    for mistyped in "dev/sdz", "sdz", "ata-MODEL_123", "mapper/vg-lv":
+        refused(a.qbd("disk", "add", mistyped, check=False), "write a drive's whole path")
     require(names(a, "host") == ["a"] and names(a, "disk") == ["a-disk1"], "the cluster changed")
     other.end()
     refused(x.join(foreign, check=False), "can reach them")

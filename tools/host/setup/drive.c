@@ -10,7 +10,6 @@
 
 #include <blkid.h>
 #include <fcntl.h>
-#include <fnmatch.h>
 #include <linux/fs.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
@@ -296,27 +295,17 @@ static int examine_formatted(const struct host *h, struct given_drive *d, const 
     return mounted ? 0 : check_unused(d, why);
 }
 
-static bool looks_like_drive(const char *path)
-{
-    static const char *const patterns[] = {"dev/*", "[sv]d[a-z]", "[sv]d[a-z][0-9]", "xvd[a-z]",
-                                           "nvme[0-9]n[0-9]*"};
-    for (size_t i = 0; i < ARRAY_LEN(patterns); i++)
-        if (fnmatch(patterns[i], path, 0) == 0)
-            return true;
-    return false;
-}
-
-/* lsblk prints "sdb", which would become a new directory, also on a host without that drive. */
+/* lsblk and ls print names such as "sdb" or "ata-MODEL", which would become a new directory. */
 static int check_not_abbreviated(const char *path, struct why *why)
 {
-    char full[PATH_MAX];
-    snprintf(full, sizeof full, "%s%s", strncmp(path, "dev/", 4) == 0 ? "/" : "/dev/", path);
-
-    bool names_drive = looks_like_drive(path) || (!strchr(path, '/') && disk_at(full));
-    if (names_drive && access(path, F_OK) < 0)
-        return why_set(why, "%s is ambiguous; write %s for the drive, or ./%s for a new directory",
-                       path, full, path);
-    return 0;
+    bool is_explicit =
+        path[0] == '/' || strncmp(path, "./", 2) == 0 || strncmp(path, "../", 3) == 0;
+    if (is_explicit || access(path, F_OK) == 0)
+        return 0;
+    return why_set(why,
+                   "%s is ambiguous; write a drive's whole path, which begins with /dev, or ./%s "
+                   "for a new directory",
+                   path, path);
 }
 
 int drive_examine(const struct host *h, const char *path, struct given_drive *d, struct why *why)
