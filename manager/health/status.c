@@ -36,11 +36,19 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
     problems_select(p, 0, NULL);
 }
 
-/* An empty disk that answers must not make an outage look like a cluster without volumes. */
+static bool knows_a_volume(const struct health_input *in)
+{
+    for (uint32_t i = 0; i < in->inventory->n_groups; i++)
+        if (health_is_volume(in, in->inventory->groups[i]))
+            return true;
+    return false;
+}
+
+/* A disk without volumes that answers must not make an outage look like an empty cluster. */
 static bool all_data_is_silent(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
-    bool knows_nothing = !in->leader && inv->n_groups == 0;
+    bool knows_nothing = !in->leader && !knows_a_volume(in);
     return health_count_up(&inv->disks) == 0 || (knows_nothing && inventory_find_silent_disk(inv));
 }
 

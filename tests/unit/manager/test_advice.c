@@ -79,6 +79,23 @@ TEST(an_empty_disk_hides_no_outage_and_founds_no_catalog)
     expect_healthy();
 }
 
+TEST(a_disk_with_only_the_catalog_hides_no_outage)
+{
+    ask("PATCH /v1/settings {'rebalance':'off'}");
+    ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
+    json_t *a = ask("POST /v1/volumes {'name':'a','size_bytes':4096,'replicas':1}");
+    const char *silent = strcmp(disk_of(a), "d1") == 0 ? "d1 d2" : "d2 d3";
+    pass_s(10);
+
+    power_off(silent);
+    restart_managers();
+    pass_s(30);
+    expect_problem("no_answer", "", "");
+
+    start(silent);
+    expect_healthy();
+}
+
 TEST(a_disk_is_no_cause_for_a_volume_that_it_does_not_have)
 {
     static const char *const disks[] = {"d4", "d5"};
