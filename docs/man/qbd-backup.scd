@@ -137,7 +137,7 @@ qbd schedule resume --all
 Make an encrypted backup in S3:
 
 ```
-(umask 077; openssl rand -hex 32 >backup.key)
+[ -e backup.key ] || (umask 077; openssl rand -hex 32 >backup.key)
 qbd backup create db s3://backups/qbd --key-file backup.key
 ```
 
