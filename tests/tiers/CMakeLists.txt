@@ -121,7 +121,7 @@ set(rows
   "cluster/backup_intruder      nightly  -        -     20"
   "cluster/backup_places        nightly  -        -     20"
   "cluster/restore_choices      nightly  -        -     60"
-  "cluster/restore_outdated     nightly  -        -     30"
+  "cluster/restore_outdated     nightly  -        -     60"
   "cluster/repeated             nightly  nightly  -     20"
   "cluster/shrink_contents      nightly  nightly  -     15"
   "cluster/restore_cluster      nightly  nightly  -     25"

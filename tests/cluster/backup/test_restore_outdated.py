@@ -13,8 +13,9 @@ def restore(c, *args):
     return c.tool("backup", "restore", *args, check=False)
 
 
-def schedule(c, volume, target):
-    c.tool("schedule", "set", volume, "--every", "1d", "--keep", 2, "--backup", target, "--yes")
+def schedule(c, volume, target, *options):
+    settings = "--every", "1d", "--keep", 2, "--backup", target, "--yes"
+    c.tool("schedule", "set", volume, *settings, *options)
     wait_until("the backup", lambda: all(s["last_backup"] for s in c.json("schedule", "list")))
 
 
@@ -47,6 +48,53 @@ def two_targets(t, old, drill, target):
     require(lost.volume_names(drill) == ["db"], lost.volume_names(drill))
     drill.tool("backup", "restore", t.path("second"), "--all", "--yes")
     lost.require_images(drill, images)
+
+
+def wrong_order(t):
+    say("the restore is unfinished while another target has a volume, or newer data")
+    old, new = lost.start_empty(t, "both"), lost.start_empty(t, "ordered")
+    weekly, hourly = t.path("weekly"), t.path("hourly")
+    for name in "db", "mail":
+        old.create(name, "4M", "--clients", f"app,{lost.LOCAL}")
+    lost.fill(t, old, "db")
+    schedule(old, "db", weekly, "--name", "weekly")
+
+    time.sleep(1)  # The time of a backup has whole seconds.
+    images = {name: lost.fill(t, old, name) for name in ("db", "mail")}
+    for name in images:
+        schedule(old, name, hourly)
+
+    old.create("last", "4M")
+    for target in weekly, hourly:
+        plan = target, "--all", "--dry-run"
+        wait_until("the configuration is saved", lambda: "last" in restore(new, *plan).stderr, 60)
+    cluster = old.json("status")["cluster"]
+    lost.destroy(old)
+
+    def require_unfinished():
+        refused(new.tool("schedule", "resume", "--all", check=False), "unfinished")
+
+    result = new.tool("backup", "restore", weekly, "--all", "--yes")
+    require(f"{hourly} may have newer backups" in result.stderr, result)
+    require(f"repeat the restore with its target {hourly}" in result.stderr, result)
+    require("its clients are" in result.stdout and "app" in result.stdout, result)
+    require_unfinished()
+
+    result = restore(new, hourly, "--all", "--yes")
+    require(result.returncode == 1 and "delete the volume and repeat" in result.stderr, result)
+    require_unfinished()
+
+    new.tool("volume", "delete", "db", "--yes")
+    for target in hourly, weekly:
+        new.tool("backup", "restore", target, "--all", "--yes")
+    lost.require_images(new, images)
+
+    say("a prune names a volume that has come from another backup than the newest that it deletes")
+    new.tool("schedule", "resume", "--all")
+    for target, is_named in (weekly, True), (hourly, False):
+        asked = new.tool("backup", "prune", target, f"{cluster}/*", "--keep", 0, check=False).stderr
+        require(("no volume was restored from" in asked) == is_named, asked)
+    lost.destroy(new)
 
 
 def resumed_drill(t, old, drill, target):
@@ -87,6 +135,7 @@ def scenario(t):
     empty_successor(t, old)
     two_targets(t, old, drill, target)
     early_prune(*resumed_drill(t, old, drill, target), target)
+    wrong_order(t)
 
 
 main(scenario)

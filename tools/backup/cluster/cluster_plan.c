@@ -144,22 +144,23 @@ static void plan_volume(struct cluster_plan *p, struct planned_volume *v)
 
 /* ---- several targets ---- */
 
-static const char *target_of(const json_t *config, const char *name, const json_t *schedule)
+static json_t *target_of(const json_t *config, const char *name, const json_t *schedule)
 {
     bool has_template = !schedule || json_flag(schedule, "template");
     const json_t *template = json_object_get(json_object_get(config, "templates"), name);
-    return json_text(has_template ? template : schedule, "target");
+    return json_object_get(has_template ? template : schedule, "target");
 }
 
-static void add_target(json_t *targets_of, const char *volume, const char *target)
+static void add_target(json_t *targets_of, const char *volume, json_t *target)
 {
     if (!json_object_get(targets_of, volume))
         json_object_set_new(targets_of, volume, json_object());
-    if (*target)
-        json_object_set_new(json_object_get(targets_of, volume), target, json_null());
+    if (json_string_length(target) > 0)
+        json_object_set(json_object_get(targets_of, volume), json_string_value(target), target);
 }
 
-/* Maps each volume with a schedule to an object whose keys are the targets of its schedules. */
+/* Maps each volume with a schedule to an object, which has the targets of its schedules both as
+ * keys and as values. */
 static json_t *list_targets(const json_t *config)
 {
     json_t *volumes = json_object_get(config, "volumes"), *targets_of = json_object();
@@ -183,9 +184,58 @@ static json_t *list_targets(const json_t *config)
     return targets_of;
 }
 
+static bool is_here(const struct cluster_plan *p, const char *target)
+{
+    json_auto_t *one = json_pack("{sn}", target);
+    return known_targets_find(one, p->repo->target->name);
+}
+
+/* The result belongs to the plan's configuration. */
+static const char *find_other_target(const struct cluster_plan *p, json_t *targets)
+{
+    const char *target;
+    json_t *text;
+    json_object_foreach(targets, target, text)
+        if (!is_here(p, target))
+            return json_string_value(text);
+    return NULL;
+}
+
 /* A volume whose schedule has got another target leaves its old backups here. They must not pass
- * for its newest ones. If no schedule names this target, it may be a copy of any of theirs. */
-static void refuse_left_backups(struct cluster_plan *p)
+ * for its newest ones. */
+static void refuse_left_backup(struct planned_volume *v)
+{
+    v->state = PLANNED_FAILED;
+    v->error = json_sprintf("its schedule writes to %s, so its backup of %s in this target may be "
+                            "outdated; repeat the restore with that target, or restore this backup "
+                            "with --latest",
+                            v->other_target, v->backup->manifest.created_at);
+}
+
+/* An earlier run may have taken an older backup from another target. While the backups are paused,
+ * that one is the volume's last backup. */
+static void refuse_outdated_volume(const struct cluster_plan *p, struct planned_volume *v)
+{
+    const json_t *used = json_object_get(v->restored, "last_backup");
+    int64_t used_s;
+    if (v->n_usable == 0 || parse_time(json_text(used, "created_at"), &used_s) < 0 ||
+        is_here(p, json_text(used, "target")))
+        return;
+
+    const struct backup *newest = v->usable[v->n_usable - 1];
+    if (backup_is_before(newest, used_s + 1))
+        return;
+
+    v->state = PLANNED_FAILED;
+    v->backup = newest;
+    v->error = json_sprintf("it was restored from its backup of %s in %s, but this target has one "
+                            "of %s; delete the volume and repeat the restore, or restore this "
+                            "backup under another name",
+                            json_text(used, "created_at"), json_text(used, "target"),
+                            newest->manifest.created_at);
+}
+
+static void consider_other_targets(struct cluster_plan *p)
 {
     json_auto_t *targets_of = list_targets(json_object_get(p->state, "config")),
                 *all = json_object();
@@ -194,19 +244,24 @@ static void refuse_left_backups(struct cluster_plan *p)
     json_object_foreach(targets_of, name, targets)
         json_object_update(all, targets);
 
-    json_t *is_named = known_targets_find(all, here);
-    for (struct planned_volume *v = p->volume; is_named && v < p->volume + p->n; v++) {
+    /* If no schedule names this target, it may be a copy of any of theirs. */
+    bool is_named = known_targets_find(all, here);
+    for (struct planned_volume *v = p->volume; v < p->volume + p->n; v++) {
         targets = json_object_get(targets_of, v->name);
-        if (v->state != PLANNED_PENDING || json_object_size(targets) == 0 ||
-            known_targets_find(targets, here))
+        v->other_target = find_other_target(p, targets);
+
+        if (v->state == PLANNED_RESTORED)
+            refuse_outdated_volume(p, v);
+        if (v->state != PLANNED_PENDING || !v->other_target)
             continue;
 
-        v->state = PLANNED_FAILED;
-        v->error = json_sprintf("its schedule writes to %s, so its backup of %s in this target may "
-                                "be outdated; repeat the restore with that target, or restore this "
-                                "backup with --latest",
-                                json_object_iter_key(json_object_iter(targets)),
-                                v->backup->manifest.created_at);
+        if (is_named && !known_targets_find(targets, here))
+            refuse_left_backup(v);
+        else if (json_object_size(targets) > 1)
+            json_add_unique(p->warnings, json_sprintf("%s may have newer backups of these volumes; "
+                                                      "if it still exists, check that with "
+                                                      "--dry-run, and begin with the newer ones",
+                                                      v->other_target));
     }
 }
 
@@ -358,7 +413,7 @@ void cluster_plan_choose_backups(struct cluster_plan *p)
         plan_volume(p, &p->volume[p->n++]);
     }
 
-    refuse_left_backups(p);
+    consider_other_targets(p);
     for (size_t i = 0; i < p->n; i++)
         align_schedules(p, &p->volume[i]);
     for (size_t i = 0; i < p->n; i++)

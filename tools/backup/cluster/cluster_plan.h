@@ -23,6 +23,7 @@ struct planned_volume {
     const struct backup *backup; /* Not NULL while it is pending. */
     json_t *restored;            /* Its VOLUME (openapi.json) in the new cluster, or NULL. */
     json_t *error;               /* NULL, or a text that says what it lacks. */
+    const char *other_target;    /* NULL, or another target to which its schedules write. */
 
     /* Private: */
     const struct backup **usable; /* Oldest first. */

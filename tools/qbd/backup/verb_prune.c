@@ -89,19 +89,17 @@ static bool keeps_lineage(struct invocation *in, const struct choice *c, const s
     return false;
 }
 
-static bool is_restored(json_t *volumes, const struct backup *b)
+static bool is_origin(json_t *volumes, const struct backup *b)
 {
     struct backup_reference reference = backup_reference_of(b);
-    size_t n_volume_bytes = strcspn(reference.s, "@") + 1;
     for (size_t i = 0; i < json_array_size(volumes); i++)
-        if (strncmp(json_text(json_array_get(volumes, i), "restored_from"), reference.s,
-                    n_volume_bytes) == 0)
+        if (json_text_is(json_array_get(volumes, i), "restored_from", reference.s))
             return true;
     return false;
 }
 
 /* After the restore of a cluster, a pattern for the old one also matches the volumes that have not
- * come back. */
+ * come back, or that have come back from an older backup. */
 static void warn_of_last_backups(struct invocation *in, const struct choice *c, json_t *volumes)
 {
     struct tags seen = {0};
@@ -111,9 +109,11 @@ static void warn_of_last_backups(struct invocation *in, const struct choice *c, 
             continue;
 
         tags_add(&seen, &b->lineage);
-        if (!is_restored(volumes, b) && !keeps_lineage(in, c, &b->lineage))
-            fprintf(stderr, "%s: warning: this leaves no backup of %s\n", in->name,
-                    b->manifest.volume);
+        if (!is_origin(volumes, b) && !keeps_lineage(in, c, &b->lineage))
+            fprintf(stderr,
+                    "%s: warning: this leaves no backup of %s, and no volume was restored from its "
+                    "newest one, of %s\n",
+                    in->name, b->manifest.volume, b->manifest.created_at);
     }
     free(seen.tag);
 }

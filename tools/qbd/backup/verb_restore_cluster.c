@@ -177,9 +177,9 @@ static int check_cluster(struct cluster_restore *r)
 
 /* ---- the restore ---- */
 
-static int pause_backups(struct cluster_restore *r, bool is_unfinished)
+static int pause_backups(struct cluster_restore *r, bool unfinished)
 {
-    json_t *body = json_pack("{ss sb}", "restore", r->identity, "unfinished", is_unfinished);
+    json_t *body = json_pack("{ss sb}", "restore", r->identity, "unfinished", unfinished);
     return verb_call(r->in, "PUT", body, "/v1/backup-pause") ? 0 : -1;
 }
 
@@ -267,9 +267,13 @@ static void restore_volume(struct cluster_restore *r, struct planned_volume *v)
     if (!v->error)
         report_backup(r, v);
 
+    /* The list is that of the saved configuration, so it may have a client that was removed later.
+     */
+    client_list_join(list, json_object_get(v->restored, "clients"));
     if (!in->option[VERB_JSON])
-        printf("restored %s from %s, with %s of data\n", v->name, v->backup->manifest.created_at,
-               units_size(v->backup->manifest.data_bytes).s);
+        printf("restored %s from %s, with %s of data%s%s\n", v->name,
+               v->backup->manifest.created_at, units_size(v->backup->manifest.data_bytes).s,
+               *list ? "; its clients are " : "", list);
     fflush(stdout);
 }
 
@@ -357,7 +361,18 @@ static void warn_of_missing_volumes(struct cluster_restore *r)
         if (v->state == PLANNED_NO_BACKUP)
             json_array_append_new(
                 r->plan.warnings,
-                json_sprintf("%s has no backup in this target, so it is not created", v->name));
+                json_sprintf("%s has no backup in this target, so it is not created%s%s", v->name,
+                             v->other_target ? "; repeat the restore with its target " : "",
+                             v->other_target ?: ""));
+}
+
+/* Returns true if a repetition, with this target or with another, may bring back more. */
+static bool is_unfinished(const struct cluster_plan *p)
+{
+    for (const struct planned_volume *v = p->volume; v < p->volume + p->n; v++)
+        if (v->state == PLANNED_FAILED || (v->state == PLANNED_NO_BACKUP && v->other_target))
+            return true;
+    return false;
 }
 
 static size_t count(const struct cluster_plan *p, enum planned_state state)
@@ -393,9 +408,12 @@ static int conclude(struct cluster_restore *r)
         if (json_array_size(json_object_get(report, "users")) > 0)
             printf("the users have no passwords; set them with qbd user password NAME%s\n",
                    in->cluster.option);
-        printf("all backups are paused; unless the original cluster still runs, resume them with "
-               "qbd schedule resume --all%s\n",
-               in->cluster.option);
+        if (is_unfinished(p))
+            puts("all backups are paused, and the restore is unfinished");
+        else
+            printf("all backups are paused; unless the original cluster still runs, resume them "
+                   "with qbd schedule resume --all%s\n",
+                   in->cluster.option);
     }
     fflush(stdout);
 
@@ -425,7 +443,7 @@ static int plan_and_restore(struct cluster_restore *r)
         verb_confirm(in, "trusts a target without a key to widen the access to the volumes") < 0)
         return -1;
     if (prepare_cluster(r) < 0 || restore_volumes(r) < 0 ||
-        (count(&r->plan, PLANNED_FAILED) == 0 && pause_backups(r, false) < 0))
+        (!is_unfinished(&r->plan) && pause_backups(r, false) < 0))
         return why_append(&in->why, "the restore is incomplete; repeat it to continue");
     return conclude(r);
 }
