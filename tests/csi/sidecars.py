@@ -59,7 +59,7 @@ class Sidecars:
             volume = volumes[attachment["spec"]["source"]["persistentVolumeName"]]
             if "deletionTimestamp" in attachment["metadata"]:
                 self.detach(attachment, volume)
-            elif not attachment["status"]["attached"]:
+            elif not attachment["status"]["attached"] and self.node_id(attachment):
                 self.attach(attachment, volume)
         for volume in volumes.values():
             is_deleted = "deletionTimestamp" in volume["metadata"]
@@ -109,8 +109,10 @@ class Sidecars:
         say("provisioner: the volume is deleted")
 
     def node_id(self, attachment):
+        """Returns None until kubelet has registered the driver."""
         node = self.k.get(f"/apis/storage.k8s.io/v1/csinodes/{attachment['spec']['nodeName']}")
-        return next(d["nodeID"] for d in node["spec"]["drivers"] if d["name"] == DRIVER_NAME)
+        drivers = node["spec"]["drivers"] or []
+        return next((d["nodeID"] for d in drivers if d["name"] == DRIVER_NAME), None)
 
     def attach(self, attachment, volume):
         path, source = f"{ATTACHMENTS}/{attachment['metadata']['name']}", volume["spec"]["csi"]
