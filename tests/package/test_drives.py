@@ -77,7 +77,7 @@ def unsuitable_drives_are_refused(m):
     reader = f"systemd-run -u reader -p Type=exec -p StandardInput=file:{SPARE} sleep 1h"
     for prepare, path, text, undo in [
         ("", "/dev/sdx", "has no drive /dev/sdx", ""),
-        ("", "sda", "write /dev/sda", ""),
+        ("", "sda", "write a drive's whole path", ""),
         ("", "/dev/vda", "mounted at /;", ""),
         ("", f"$(realpath {FIRST})", "are the same drive", ""),
         (f"mkswap -L old {SPARE}", SPARE, "of the type swap with the label old", ""),
