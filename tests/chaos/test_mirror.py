@@ -12,11 +12,13 @@ import itertools
 import json
 import os
 import random
+import re
 import signal
 import sys
 import time
 
 sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib/cluster"))
+import nbd
 import qbdtest
 from clients import Client, Connection, read_export
 from faults import FAULTS, Fault, Partition
@@ -116,6 +118,9 @@ class Application:
                 self.write(self.volumes[0].random)
                 time.sleep(0.01)
         for volume in self.volumes:
+            if volume.connection and not volume.stopping:
+                with contextlib.suppress(nbd.Error):
+                    volume.connection.nbd.shutdown()
             volume.connection = None
 
     def stop(self, abandons):
@@ -205,13 +210,23 @@ class Pair:
 
     def promote(self, what, least, *flags):
         self.secondary.desk.insist("mirror", "promote", LIST, *flags)
+
+        # The application may have lost its lock here by force.
+        for name in VOLUMES:
+            self.secondary.desk.insist("volume", "allow", name, "app")
+
         image = self.application.check(what, self.secondary, "{}", least)
         self.primary, self.secondary = self.secondary, self.primary
         self.application = Application(self.primary, image)
 
     def switch(self):
         self.application.stop(abandons=False)
-        self.primary.desk.insist("mirror", "demote", LIST)
+
+        # The writer's lock stays if a fault has prevented a clean disconnect.
+        while (result := self.primary.desk.command("mirror", "demote", LIST)).returncode:
+            time.sleep(2)
+            if advice := re.search(r"`qbd (detach \w+ --force)`", result.stderr):
+                self.primary.desk.command(*advice[1].split())
         self.promote("a planned switch", self.application.acked)
 
     def take_over(self, what, bring_back):
