@@ -13,8 +13,9 @@ struct pinned_tls {
     unsigned n_pins;
 };
 
-/* Returns the directory for libnbd, or NULL. The caller closes `p` after a failure too. libnbd
- * cannot check a recorded key, so the certificate `server` replaces the CA unless it is NULL. */
+/* Returns the directory for libnbd, which can be `dir` itself, or NULL. The caller closes `p` after
+ * a failure too. libnbd cannot check a recorded key, so the certificate `server` replaces the CA
+ * unless it is NULL. */
 const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *server,
                             struct why *why);
 void pinned_tls_close(struct pinned_tls *p);

@@ -12,6 +12,8 @@
 #ifndef QBD_TOOLS_QBD_BENCH_BENCH_H
 #define QBD_TOOLS_QBD_BENCH_BENCH_H
 
+#include <limits.h>
+
 #include "base/util/units.h"
 #include "tools/qbd/bench/journal.h"
 #include "tools/qbd/bench/histogram.h"
@@ -28,8 +30,7 @@ struct bench_options {
     const char *uri, *volume_name;
     bool is_uri_temporary; /* It names credentials that end with this command. */
     /* The parts of a temporary URI, for bench_route(). */
-    const char *tls_dir;
-    char address[ADDRESS_MAX_BYTES];
+    char tls_dir[PATH_MAX], address[ADDRESS_MAX_BYTES];
     bool reads, writes, sequential;
     bool unaligned;        /* requests of any length up to block_bytes, at any byte address */
     unsigned read_percent; /* for a workload that reads and writes */

@@ -223,7 +223,7 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
     if (tls)
         client_nbd_uri(n.client_address, a->volume, tls, a->uri, sizeof a->uri);
     TEXT_SET(a->o.address, tls ? n.client_address : "");
-    a->o.tls_dir = tls;
+    TEXT_SET(a->o.tls_dir, tls ? tls : "");
 
     cluster_close(&c);
     return tls ? 0 : -1;
