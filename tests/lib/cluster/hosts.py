@@ -18,7 +18,9 @@ from qbdtest import BIN, QBD, SCALE, SKIPPED, Installation, exchange, require, r
 
 SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
 # On a slow machine, a command can print "verified 1 MiB of 5 MiB, 1 MiB/s" before its error.
-PROGRESS_LINE = re.compile(r"^[a-z ]+ \d.*, [\d.]+ \w+/s(, .* left)?\n", re.MULTILINE)
+PROGRESS_LINE = re.compile(
+    r"^([a-z ]+ \d.*, [\d.]+ \w+/s(, .* left)?|waiting; received [\d.]+ \w+)\n", re.MULTILINE
+)
 
 
 def loopback_address():
