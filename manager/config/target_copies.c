@@ -54,7 +54,8 @@ static void follow_schedules(struct manager *m, struct target_copies *all)
 {
     json_auto_t *requests = list_targets(m->term.catalog);
     size_t n_kept = 0;
-    for (struct target_copy *copy = all->at; copy < all->at + all->n; copy++) {
+    for (size_t i = 0; i < all->n; i++) {
+        struct target_copy *copy = &all->at[i];
         const char *target = json_text(copy->request, "target");
         if (!json_equal(copy->request, json_object_get(requests, target))) {
             clear(m, copy);
@@ -110,7 +111,8 @@ void target_copies_tick(struct manager *m)
     follow_schedules(m, all);
     m->scheduler->config_error.text[0] = '\0';
     json_auto_t *document = all->n > 0 ? config_export_with_identities(m) : NULL;
-    for (struct target_copy *copy = all->at; copy < all->at + all->n; copy++) {
+    for (size_t i = 0; i < all->n; i++) {
+        struct target_copy *copy = &all->at[i];
         if (copy->job && backup_job_has_ended(copy->job))
             take_outcome(m, copy);
         if (*copy->failure.text)

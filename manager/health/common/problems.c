@@ -183,10 +183,12 @@ void problems_keep_available(struct problems *p, enum health_level before)
 void problems_add_reported(struct problems *p, const char *subject,
                            const struct reported_problem *reported, size_t n)
 {
-    for (const struct reported_problem *r = reported; r < reported + n; r++)
+    for (size_t i = 0; i < n; i++) {
+        const struct reported_problem *r = &reported[i];
         problems_add(p, HEALTH_WARNING, r->code, subject,
                      r->actions ? remedy_from_json(r->actions).s : r->advice, "%s",
                      r->message ? r->message : r->code);
+    }
 }
 
 void problems_add_bad_key(struct problems *p, const char *subject, const char *bad_key)
