@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 cmake_minimum_required(VERSION 3.25)
-project(qbd VERSION 0.5.0 LANGUAGES C)
-set(QBD_VERSION_SUFFIX "" CACHE INTERNAL "empty in a release")
+project(qbd VERSION 0.6.0 LANGUAGES C)
+set(QBD_VERSION_SUFFIX "-dev" CACHE INTERNAL "empty in a release")
 
 set(CMAKE_C_STANDARD 11)
 set(CMAKE_C_STANDARD_REQUIRED ON)

@@ -3,4 +3,4 @@
  * upgrades links copies of the daemons with another value. */
 #include "base/util/version.h"
 
-const uint16_t version_level_max = 3;
+const uint16_t version_level_max = 4;

@@ -9,7 +9,7 @@ job "qbd-node" {
       driver       = "docker"
       kill_timeout = "1h"
       config {
-        image        = "registry.example.com/qbd:0.5.0"
+        image        = "registry.example.com/qbd:0.6.0-dev"
         command      = "qbd-csi"
         args         = ["node"]
         privileged   = true

@@ -2,4 +2,4 @@
 /* Turns a program into that of a later release, for test_upgrade.py. */
 #include "base/util/version.h"
 
-const uint16_t version_level_max = 4;
+const uint16_t version_level_max = 5;
