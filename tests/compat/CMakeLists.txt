@@ -16,9 +16,7 @@ if(CMOCKA_FOUND AND LIBNBD_FOUND)
     python_test(compat/upgrade_${short} 3600 test_upgrade_baseline.py ${commit})
     python_test(compat/upgrade_level_1_${short} 3600 test_upgrade_level_1.py ${commit})
     python_test(compat/mirror_${short} 3600 test_mirror_baseline.py ${commit})
-    python_test(compat/upgrade_large_writes_${short} 3600 test_large_writes_baseline.py ${commit})
-    set(of_commit compat/upgrade_${short} compat/upgrade_level_1_${short} compat/mirror_${short}
-      compat/upgrade_large_writes_${short})
+    set(of_commit compat/upgrade_${short} compat/upgrade_level_1_${short} compat/mirror_${short})
     # The tests of one commit build it in one directory.
     set_tests_properties(${of_commit} PROPERTIES RESOURCE_LOCK baseline_${short})
     list(APPEND tests ${of_commit})

@@ -1,12 +1,12 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Upgrades hosts that run at format level 1, from a commit of the file `baseline` to this build.
+"""Starts this build on stopped hosts that are stored at format level 1.
 
     test_upgrade_level_1.py COMMIT
 
 Version 0.2 has founded the hosts in level-1/, and version 0.4 has run them without `qbd cluster
-upgrade`. They are upgraded one by one under load, return to the old build, and are upgraded again.
-The level must rise by itself, and each host must get its operator key.
+upgrade`. The level must rise by itself, and each host must get its operator key. Under load, the
+hosts then change to a commit of the file `baseline` and back, and the level rises to the highest.
 
 The stored files name paths, users and addresses, so the test provides those in namespaces of its
 own. The certificates are valid until 2126, and their keys protect nothing else.
@@ -18,14 +18,14 @@ import sys
 from hosts import Api
 from qbdtest import BIN, SKIPPED, eventually, main, require, run, say, wait_until
 from samples import HERE, require_contents
-from upgrades import InstalledHost, build_baseline, finish_load, start_load
+from upgrades import InstalledHost, build_baseline, finish_load, highest_level, start_load
 
 SAMPLE = HERE / "level-1"
 USERS = {"root": 0, "qbd": 61234, "qbd-manager": 61230}
 SUPERBLOCK_FEATURES = slice(152, 160)  # The bytes of features_incompat.
 
 
-def unpack_hosts(t, build):
+def unpack_hosts(t):
     os.umask(0o022)
     os.chmod(t.dir, 0o755)
     run(["mount", "--bind", t.dir, "/srv"])
@@ -39,7 +39,7 @@ def unpack_hosts(t, build):
     for host in hosts:
         run(["ip", "address", "add", host.address, "dev", "lo"])
         host.dir, host.bin = f"/srv/{host.name}", f"/srv/{host.name}-bin"
-        host.install(build)
+        host.install(BIN)
     return hosts
 
 
@@ -50,6 +50,11 @@ def stored_levels(host):
     with open(f"{host.disk()}/superblock", "rb") as superblock:
         features = int.from_bytes(superblock.read(4096)[SUPERBLOCK_FEATURES], "little")
     return levels | {1 + features.bit_length()}
+
+
+def wait_level(hosts, level):
+    for host in hosts:
+        wait_until(f"{host.name} has stored level {level}", lambda: stored_levels(host) == {level})
 
 
 def check_stored_contents(host):
@@ -67,7 +72,7 @@ def change_all(hosts, loads, build, name):
         for host in hosts:
             host.wait_healthy()
             host.qbd("snapshot", "create", f"load-{host.name}@{name}-{changing.name}")
-            wait_until(f"{host.name} has stored level 2", lambda: stored_levels(host) == {2})
+        wait_level(hosts, 2)
         check_stored_contents(changing)
 
 
@@ -88,22 +93,23 @@ def check_operator_keys(hosts):
 
 def scenario(t):
     old = build_baseline(t, sys.argv[1]) / "build/release/bin"
-    hosts = a, b, c = unpack_hosts(t, old)
+    hosts = a, b, c = unpack_hosts(t)
+    require(all(stored_levels(host) == {1} for host in hosts), "the hosts are not at level 1")
+
     for start in [t.popen(host.argv("cluster", "start")) for host in hosts]:
         require(start.wait() == 0, "a host does not start")
-    a.wait_healthy()
-    check_stored_contents(a)
+    for host in hosts:
+        host.wait_healthy()
+        check_stored_contents(host)
+    wait_level(hosts, 2)
+    check_operator_keys(hosts)
+    say("the level has risen, and the hosts have their operator keys")
 
     loads = {}
     for host in hosts:
         volume = f"load-{host.name}"
         host.qbd("volume", "create", volume, "64M")
         loads[host.uri(volume)] = start_load(t, host.uri(volume), volume)
-    require(all(stored_levels(host) == {1} for host in hosts), "the hosts are not at level 1")
-
-    change_all(hosts, loads, BIN, "upgrade")
-    check_operator_keys(hosts)
-    say("the level has risen, and the hosts have their operator keys")
     a.qbd("volume", "create", "coded", "8M", "--erasure", "2+1")
     t.write_random(b.uri("coded"), "coded", 2)
 
@@ -111,6 +117,10 @@ def scenario(t):
         change_all(hosts, loads, build, name)
         check_operator_keys(hosts)
         t.compare(c.uri("coded"), "coded")
+
+    a.qbd("cluster", "upgrade")
+    wait_level(hosts, highest_level(BIN))
+    check_stored_contents(b)
     for uri, load in loads.items():
         finish_load(load, uri)
 

@@ -22,6 +22,7 @@ from csitest import DRIVER_NAME, QBD_CSI, Client, block, is_listening, mount, so
 from guide_steps import MANAGERS, blocks, host_with_login, replace, shell
 from hosts import Api, refused
 from qbdtest import MIB, main, require, run, say, wait_until
+from upgrades import last_release
 
 SOURCE = os.path.realpath(os.path.join(kube.HERE, "..", ".."))
 WORKLOADS = "/apis/apps/v1/namespaces/qbd"
@@ -164,20 +165,8 @@ def validate(k, objects):
 
 def unpack_released_chart(t, chart):
     """Returns its folder. A source archive has no history, so it gets the present chart."""
-    with open(f"{SOURCE}/tests/compat/baseline") as f:
-        commit = f.read().split()[-1]
-    archive = [
-        "git",
-        "-C",
-        SOURCE,
-        "archive",
-        "--prefix=old/",
-        "-o",
-        t.path("old.tar"),
-        commit,
-        chart,
-    ]
-    if run(archive, check=False).returncode:
+    archive = ["git", "-C", SOURCE, "archive", "--prefix=old/", "-o", t.path("old.tar")]
+    if run([*archive, last_release(), chart], check=False).returncode:
         return chart
 
     run(["tar", "-xf", "old.tar"], cwd=t.dir)

@@ -1,12 +1,11 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""The chart and the programs of version 0.4 are upgraded by the guide and the changelog.
+"""The chart and the programs of the last release are upgraded by the guide.
 
 Three writers verify their data meanwhile. One uses a socket of a storage node. The others are pods
 with a claim of their own and with a shared claim. They run on a client node, which is a virtual
 machine with the kernel's nbd driver and NFS client, and with kube-proxy.
 """
-import base64
 import concurrent.futures
 import contextlib
 import os
@@ -23,14 +22,13 @@ from guide_steps import blocks, replace
 from kubelet_vm import BUSYBOX_IMAGE, KubeletVm
 from namespace_nodes import IMAGE, NEXT_IMAGE, has_condition, install_qbd
 from node_vm import install, write
-from pods_rig import GUIDE_IMAGE, SECRETS, Rig
-from qbdtest import BIN, main, require, say, verify
+from pods_rig import GUIDE_IMAGE, Rig
+from qbdtest import BIN, main, require, run, say, verify
 from sidecars import ATTACHMENTS, VOLUMES
 from test_kubelet import claim, pod_of
-from upgrades import SOURCE, build_baseline
+from upgrades import SOURCE, build_baseline, last_release
 from vm import Kernel
 
-VERSION_0_4 = "40682e889fe4f7ce65d7be1f6a53b4633c49a841"
 SWITCH = "192.0.2.1"
 APPS = "/api/v1/namespaces/apps"
 IO_ERRORS = "I/O error|EXT4-fs (error|warning)"
@@ -91,16 +89,11 @@ class UpgradeRig(Rig):
     def __init__(self, t, old_tree):
         self.old_tree, self.old_build = old_tree, old_tree / "build/release/bin"
         super().__init__(t, {self.old_build: [IMAGE], BIN: [NEXT_IMAGE]})
-        self.writers, self.sidecars, self.is_upgraded = [], None, False
+        self.writers, self.sidecars = [], None
 
     def use_chart_of(self, tree):
         os.remove(self.test.path("tools"))
         os.symlink(tree / "tools", self.test.path("tools"))
-
-    def require_no_secret_in_logs(self):
-        """The founder of version 0.4 logs a token."""
-        if self.is_upgraded:
-            super().require_no_secret_in_logs()
 
     def step_sidecars(self):
         """Like the real sidecars, it repeats a failed call, also at the next controller."""
@@ -130,9 +123,6 @@ class UpgradeRig(Rig):
             command = pool.submit(self.sh, script)
             self.wait(f"'{script.split(' --')[0]}' ends", command.done, 1000)
             command.result()
-
-    def secret(self, name, key):
-        return base64.b64decode(self.k.get(f"{SECRETS}/{name}")["data"][key]).decode()
 
     def start_pod(self, name):
         pod = pod_of(name, WRITER)
@@ -169,12 +159,6 @@ class UpgradeRig(Rig):
 
         self.wait(f"all pods of qbd run {image}", are_done, 1200)
 
-    def has_note(self, code):
-        return code in [note["code"] for note in (self.json("status") or {}).get("notes", [])]
-
-    def open_servers(self):
-        return self.sh(blocks("Share files between pods")[0]).stdout
-
 
 def let_servers_run_on_guest(rig):
     """Both charts put the NFS servers on storage nodes, which may lack the nbd driver here.
@@ -207,7 +191,7 @@ def tell_proxy_of_api_server(rig):
     rig.k.create(endpoints | {"ports": [{"name": "https", "port": rig.k.port}]})
 
 
-def installation_of_0_4(rig):
+def installation_of_the_last_release(rig):
     rig.vm = ClientNode(rig.test, rig.k, rig.old_build)
     let_servers_run_on_guest(rig)
     tell_proxy_of_api_server(rig)
@@ -219,7 +203,8 @@ def installation_of_0_4(rig):
     rig.install("--set storage.labeledNodesOnly=true")
     rig.wait_healthy()
     rig.wait_until_all_pods_have(IMAGE)
-    require(" 0.4." in rig.qbd("--version").stdout, "the pods do not run version 0.4")
+    version = run([rig.old_build / "qbd", "--version"]).stdout.strip()
+    require(version in rig.qbd("--version").stdout, f"the pods do not run {version}")
 
 
 def writers_start(rig):
@@ -229,20 +214,16 @@ def writers_start(rig):
         rig.k.create(wanted)
         rig.start_pod(name)
     rig.start_writer(rig.nodes[0])
-    rig.wait_for_writes("with version 0.4")
+    rig.wait_for_writes("with the last release")
 
 
 def upgrade(rig):
-    shared_tokens = [rig.secret(f"qbd-{kind}-token", "id") for kind in ("storage", "client")]
     rig.use_chart_of(SOURCE)
     rig.sh_with_sidecars(replace(blocks("Upgrade")[0], GUIDE_IMAGE, NEXT_IMAGE))
     rig.wait_until_all_pods_have(NEXT_IMAGE)
 
-    rig.is_upgraded = True
     rig.wait_healthy()
     rig.wait_for_writes("after the upgrade")
-    tokens = rig.qbd("cluster token --list --json").stdout
-    require(not [id_ for id_ in shared_tokens if id_ in tokens], f"a shared token works: {tokens}")
 
     # The attacher may publish a volume again at any time.
     rig.sidecars = None
@@ -257,25 +238,16 @@ def upgrade(rig):
     rig.wait("the volumes name their claims", lambda: claims() == {"", "apps/own", "apps/shared"})
 
 
-def steps_of_the_changelog(rig):
+def level_rises(rig):
     hosts = {host["name"] for host in rig.json("host list")}
     require(hosts == {node.name for node in [*rig.nodes, rig.vm]}, hosts)
 
-    old = rig.secret("qbd-login", "password")
-    rig.qbd("user delete kubernetes-csi")
-    rig.wait("the login has a new password", lambda: rig.secret("qbd-login", "password") != old)
-
-    for node in rig.nodes:
-        rig.qbd(f"host rack {node.name} zone-of-{node.name}")
     rig.qbd("cluster upgrade")
     rig.wait_healthy()
     rig.wait_for_writes("at the new format level")
 
 
-def drain_closes_the_share(rig):
-    rig.wait("the status names the open share", lambda: rig.has_note("open_shares"))
-    require("qbd-nfs-" in rig.open_servers(), "the guide's command lists no open server")
-
+def drain_keeps_the_data(rig):
     synced = {name: rig.count(name, "synced") for name in CLAIMS}
     drain, uncordon, _ = (text.replace("node-2", rig.vm.name) for text in blocks("Reboot a node"))
     rig.writers = []
@@ -294,9 +266,6 @@ def drain_closes_the_share(rig):
         require(found >= count, f"{name} has synced {count} lines, but only {found} are there")
         say(f"all {count} synced lines of {name} are there")
 
-    require(not rig.open_servers(), "the share is still open")
-    rig.wait("the status names no open share", lambda: not rig.has_note("open_shares"))
-
 
 def new_mount_outlives_its_server(rig):
     rig.sh_with_sidecars(f"kubectl --namespace {shares.NAMESPACE} delete pods --all")
@@ -304,11 +273,11 @@ def new_mount_outlives_its_server(rig):
 
 
 STEPS = [
-    installation_of_0_4,
+    installation_of_the_last_release,
     writers_start,
     upgrade,
-    steps_of_the_changelog,
-    drain_closes_the_share,
+    level_rises,
+    drain_keeps_the_data,
     new_mount_outlives_its_server,
 ]
 
@@ -318,7 +287,7 @@ def scenario(t):
     kube.require_programs("kube-proxy")
     Kernel()
     network_vm.server_system()
-    old_tree = build_baseline(t, VERSION_0_4)
+    old_tree = build_baseline(t, last_release())
     namespace_nodes.prepare()
 
     with UpgradeRig(t, old_tree) as rig:

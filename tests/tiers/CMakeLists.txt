@@ -208,7 +208,6 @@ set(rows
   "csi/claims                   nightly  -        -     30"
   "csi/nfs_relay                nightly  nightly  -     60"
   "csi/controller               nightly  -        -     400"
-  "csi/format_level             nightly  -        -     180"
   "csi/failover                 nightly  -        -     180"
   "csi/node                     nightly  -        -     500"
   "csi/growth                   nightly  -        -     200"

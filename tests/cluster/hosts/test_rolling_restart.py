@@ -14,6 +14,9 @@ import subprocess
 from hosts import SMALL, Host, refused
 from qbdtest import BIN, SCALE, main, require, run, say, wait_until
 from upgrades import finish_load, start_load
+from wire import LEVEL
+
+NEXT_LEVEL = LEVEL + 1
 
 
 class Restart:
@@ -124,10 +127,11 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
     for host in hosts:
         run([f"{BIN}/next-level/qbd", *host.argv("host", "restart", "--force")[1:]], timeout=180)
     c.qbd("cluster", "stop")
-    wait_until("the level rises", lambda: "4" in a.qbd("cluster", "upgrade", check=False).stdout)
+    raised = f"level {NEXT_LEVEL}"
+    wait_until("the level rises", lambda: raised in a.qbd("cluster", "upgrade", check=False).stdout)
     for host in hosts[:2]:
         path = f"nodes/{host.name}-manager/book.json"
-        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == 4)
+        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == NEXT_LEVEL)
     before = all_pids(hosts)
     for host in a, c:
         for command in (
@@ -136,7 +140,7 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
             ["disk", "add", host.disk(3)],
             ["disk", "grow", f"{host.name}-disk1", "--force"],
         ):
-            refused(host.qbd(*command, check=False), "at format level 4")
+            refused(host.qbd(*command, check=False), f"at format level {NEXT_LEVEL}")
             require(all_pids(hosts) == before, f"{command} has started or stopped a daemon")
         require(not os.path.exists(host.disk(3)), f"{host.name} has formatted a disk")
     require(not under_maintenance(a), "a refused restart has taken the turn")
@@ -145,7 +149,7 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
 def an_old_build_completes_its_join_after_an_upgrade(t, a):
     d = Host(t, "d")
     join = d.argv("cluster", "join", *d.options(), a.token(), d.disk())
-    refused(run(join, check=False), "at format level 4")
+    refused(run(join, check=False), f"at format level {NEXT_LEVEL}")
     require(not os.path.exists(d.disk()), "the old build has formatted a disk")
     run([f"{BIN}/next-level/qbd", *join[1:]], timeout=180)
 

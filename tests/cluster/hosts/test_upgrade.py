@@ -11,8 +11,10 @@ import subprocess
 
 from qbdtest import BIN, REPLICAS, main, require, run, say, wait_until
 from upgrades import finish_load, require_runs_from
+from wire import LEVEL
 
 NEXT = os.path.join(BIN, "next-level")
+NEXT_LEVEL = LEVEL + 1
 
 
 def qbd(folder, c, *args, check=True):
@@ -51,7 +53,7 @@ def old_programs_are_refused(c, old_book):
     r = qbd(BIN, c, "scrub", check=False)
     require(r.returncode == 1 and "format level" in r.stdout + r.stderr, f"the old qbd: {r}")
     c.kill("replica-1")
-    old_replica_is_refused(c, "the cluster is at format level 4")
+    old_replica_is_refused(c, f"the cluster is at format level {NEXT_LEVEL}")
     with open(os.path.join(c.state_dir("replica-1"), "book.json"), "w") as f:
         json.dump(old_book, f)
     old_replica_is_refused(c, "of a higher format level")
@@ -87,13 +89,14 @@ def scenario(t):
     replace(c, load, "replica-3", NEXT)
     refuse_on_terminal(c)
     old_book = c.read("nodes", "replica-1", "book.json")
-    require(level(c, "replica-1") == 3, "the level has risen by itself")
+    require(level(c, "replica-1") == LEVEL, "the level has risen by itself")
 
     say(qbd(NEXT, c, "cluster", "upgrade").stdout)
     for name in (*REPLICAS, "nbdserver-1", "manager-1"):
-        wait_until(f"{name} has saved the level", lambda: level(c, name) == 4)
+        wait_until(f"{name} has saved the level", lambda: level(c, name) == NEXT_LEVEL)
+    noted = f"now at format level {NEXT_LEVEL}"
     for name in REPLICAS:
-        wait_until(f"{name} has noted the level", lambda: "now at format level 4" in c.log(name))
+        wait_until(f"{name} has noted the level", lambda: noted in c.log(name))
     qbd(NEXT, c, "volume", "create", "newer", "16M")
     old_client_skips_unknown_nodes(t, c)
     old_programs_are_refused(c, old_book)

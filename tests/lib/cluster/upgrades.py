@@ -13,6 +13,11 @@ PROGRAMS = ("qbd", "qbd-manager", "qbd-nbdserver", "qbd-replica")
 SOURCE = Path(__file__).resolve().parents[3]
 
 
+def last_release():
+    """Returns its commit."""
+    return (SOURCE / "tests/compat/baseline").read_text().split()[-1]
+
+
 def build_baseline(t, commit):
     """Returns the source tree, built. It stays in the build directory for the next run."""
     if not (SOURCE / ".git").exists():
@@ -79,10 +84,7 @@ class InstalledHost(Host):
         say(f"{self.name} changes to {build}")
         before = self.count_daemons()
         self.install(build)
-
-        # The loads connect again by themselves. Releases before 0.5 lack the option.
-        has_yes = "--yes" in self.qbd("host", "restart", "--help").stdout
-        self.qbd("host", "restart", *(["--yes"] if has_yes else []), timeout=600)
+        self.qbd("host", "restart", "--yes", timeout=600)  # The loads connect again by themselves.
         require(self.count_daemons() == before > 0, f"{self.name} has lost a daemon")
 
 
