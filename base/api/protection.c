@@ -5,13 +5,16 @@
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
-#include "base/util/why.h"
 
 #define VOLUMES_NAMED 5u
+#define WRITERS_NAMED 3u
 #define NAME_BYTES_SHOWN 63
 #define RACKS_FOR_SPREAD 3u /* With fewer racks, one of them must have a majority. */
 
@@ -275,6 +278,81 @@ static void compare_cluster(struct comparison *c)
                duration(value_after(c, "heal_after_s")).s);
     if (falls(c, "encrypts_data"))
         report(c, "unencrypted_data", "ends the encryption of the volumes' data between hosts");
+    if (falls(c, "makes_backups"))
+        report(c, "backups_paused", "pauses all backups until you run `qbd schedule resume --all`");
+}
+
+/* ---- access ---- */
+
+static int compare_names(const void *a, const void *b)
+{
+    return strcmp(*(const char *const *)a, *(const char *const *)b);
+}
+
+struct why protection_name_writers(const json_t *before, const json_t *after,
+                                   enum protection_right right)
+{
+    const char *name, **names = must_calloc(json_object_size(after) + 1, sizeof *names);
+    json_t *value;
+    size_t n = 0;
+    json_object_foreach((json_t *)after, name, value)
+        if (json_integer_value(value) == right && json_count(before, name) > right)
+            names[n++] = name;
+
+    /* The digest must not depend on the order in which the front ends report their clients. */
+    qsort(names, n, sizeof *names, compare_names);
+
+    struct why text = {""};
+    size_t used = 0;
+    for (size_t i = 0; i < min_u64(n, WRITERS_NAMED); i++) {
+        const char *separator = i == 0 ? "" : i + 1 < n ? ", " : " and ";
+        used += (size_t)snprintf(text.text + used, sizeof text.text - used, "%s%.*s", separator,
+                                 NAME_BYTES_SHOWN, names[i]);
+    }
+    if (n > WRITERS_NAMED)
+        snprintf(text.text + used, sizeof text.text - used, " and %zu more", n - WRITERS_NAMED);
+
+    free(names);
+    return text;
+}
+
+static void compare_writers(struct comparison *c)
+{
+    const json_t *before = json_object_get(c->before, "writers");
+    const json_t *after = json_object_get(c->after, "writers");
+    if (json_object_size(before) == 0)
+        return;
+
+    struct why fenced = protection_name_writers(before, after, RIGHT_FENCED);
+    if (*fenced.text)
+        report(c, "writer_fenced", "fences %s", fenced.text);
+
+    struct why stopped = protection_name_writers(before, after, RIGHT_STOPPED);
+    if (*stopped.text)
+        report(c, "writer_stopped", "stops the writes of %s", stopped.text);
+}
+
+static void compare_access(struct comparison *c)
+{
+    const json_t *before = json_object_get(c->before, "open_clients");
+    const json_t *after = json_object_get(c->after, "open_clients");
+    for (size_t i = 0; before && i < json_array_size(after); i++) {
+        const char *element = json_text_at(after, i);
+        if (json_has_text(before, element))
+            continue;
+
+        if (strcmp(element, CLIENT_ALL) == 0)
+            report(c, "wider_access", "admits all clients that have a certificate or a key");
+        else
+            report(c, "wider_access", "admits the clients of %s without credentials", element);
+    }
+
+    if (falls(c, "requires_tls"))
+        report(c, "tls_optional", "ends require-tls, so clients without TLS may connect");
+    if (falls(c, "read_only"))
+        report(c, "read_only_ended", "ends read-only, so clients may overwrite the data");
+    if (falls(c, "has_lock"))
+        report(c, "lock_ended", "ends the writer's lock, so several machines may write at once");
 }
 
 /* ---- the result ---- */
@@ -341,6 +419,8 @@ json_t *protection_compare(const json_t *before, const json_t *after, json_t **r
         compare_schedules(&c);
         compare_mirror(&c);
         compare_cluster(&c);
+        compare_writers(&c);
+        compare_access(&c);
     }
 
     if (ret_digest)

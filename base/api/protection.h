@@ -16,16 +16,30 @@
  *   mirror, way_back   the other site, if the mirror can work now, and after a switch
  *   mirror_every_s     the interval of the rounds that this site fetches
  *   racks              the number of racks that can take copies
- *   keep_trash_s, heal_after_s, encrypts_data    the settings */
+ *   keep_trash_s, heal_after_s, encrypts_data    the settings
+ *   writers            the name of a machine that writes now -> an enum protection_right
+ *
+ * A request that widens access names that itself. Only the state of a configuration file therefore
+ * has the following members:
+ *
+ *   open_clients       an array with the elements `all` and `plain:` of a list of clients
+ *   read_only, has_lock, requires_tls, makes_backups    1 or 0 */
 #ifndef QBD_BASE_API_PROTECTION_H
 #define QBD_BASE_API_PROTECTION_H
 
 #include "base/util/json.h"
+#include "base/util/why.h"
 
 enum protection_majority {
     MAJORITY_LOST,    /* Only a recovery helps. */
     MAJORITY_ABSENT,  /* It needs a disk that does not answer. */
     MAJORITY_PRESENT, /* A majority of the voters is on disks that answer. */
+};
+
+enum protection_right {
+    RIGHT_FENCED,  /* The list of clients no longer admits the writer. */
+    RIGHT_STOPPED, /* A switch refuses its writes, until an operator turns that off again. */
+    RIGHT_WRITES,
 };
 
 /* The digest of an empty list of reductions. */
@@ -36,5 +50,10 @@ enum protection_majority {
  * Unless ret_digest is NULL, it gets a string that identifies these reductions, which the caller
  * also owns. */
 json_t *protection_compare(const json_t *before, const json_t *after, json_t **ret_digest);
+
+/* Compares two members `writers`, and names the machines whose right falls to `right`, as in "a, b
+ * and c". The text is "" if there are none. */
+struct why protection_name_writers(const json_t *before, const json_t *after,
+                                   enum protection_right right);
 
 #endif

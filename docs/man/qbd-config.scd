@@ -7,6 +7,9 @@ it in version control and apply it to another cluster.
 *apply* creates and changes what the file names, and leaves all else as it is. A new volume is
 empty. A new user cannot log in until *qbd user password* has set a password.
 
+*apply* asks before it fences a writer, widens access, pauses the backups or reduces another
+protection. Without a terminal, it then needs *--yes*.
+
 A mistake anywhere in the file changes nothing. If a change fails or the command is interrupted,
 give it again. It then makes only the remaining changes.
 

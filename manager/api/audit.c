@@ -216,6 +216,7 @@ static void record(const struct api_request *rq)
     if (request_has_flag(rq, "force") ||
         (json_flag(rq->body, "force") && !strstr(route->path, "/snapshots")))
         put(&message, " by force");
+    put(&message, "%s", rq->event_note);
 
     const char *id = rq->argument[0] ? rq->argument : json_text(rq->response.json, "id");
     struct event event = audit_author(rq);

@@ -64,6 +64,9 @@ struct api_request {
     /* The event log leaves the request out. A handler sets it if the request has changed
      * nothing. */
     bool without_event;
+    /* The end of the event's message, or "". A handler puts the effects there that the request does
+     * not name. Each of them begins with "; ". */
+    char event_note[256];
     bool is_of_job; /* A job of this manager sends it (manager/jobs/calls.h). */
     struct api_password password;
     /* Called exactly once, possibly from inside router_submit(). The callee then owns the response.

@@ -416,31 +416,77 @@ static void end_application(struct operation *op)
     json_decref(a->warnings);
 }
 
-void route_apply_config(struct api_request *rq)
+/* Returns true if the reductions of the plan depend on who writes to a volume. */
+static bool may_cut_off_writers(const struct config_plan *plan)
 {
-    struct manager *m = rq->manager;
-    struct application *a = operation_start(rq, sizeof *a, "apply the configuration");
-    struct why why;
-    a->op.on_end = end_application;
-    a->done = json_array();
-    a->failed = json_array();
-    a->warnings = json_array();
-    rq->without_event = true; /* Each change has its own. */
-
-    if (config_plan_make(rq, &a->plan, &why) < 0) {
-        api_fail(rq, 400, "invalid", "%s", why.text);
-        return;
+    for (size_t i = 0; i < json_array_size(plan->changes); i++) {
+        const json_t *change = json_array_get(plan->changes, i);
+        const json_t *after = json_object_get(change, "after");
+        bool changes_access = json_object_get(after, "clients") || json_flag(after, "read_only") ||
+                              json_text_is(after, "require-tls", "on");
+        if (changes_access && json_text_is(change, "action", "change"))
+            return true;
     }
+    return false;
+}
 
+/* It ends the request if it returns false. */
+static bool make_plan(struct application *a)
+{
+    struct why why;
+    config_plan_free(&a->plan);
+    if (config_plan_make(a->op.rq, &a->plan, &why) == 0)
+        return true;
+
+    api_fail(a->op.rq, 400, "invalid", "%s", why.text);
+    return false;
+}
+
+static void follow_plan(struct application *a)
+{
+    struct manager *m = a->op.manager;
+    struct api_request *rq = a->op.rq;
     json_auto_t *id = identify(a->plan.changes, a->plan.accept);
     const json_t *confirmed = json_object_get(rq->query, "plan");
+    uint64_t overdue_ns = a->op.started_ns + m->timing.request_ns / 10 * 9;
+
     if (confirmed && !json_equal(confirmed, id)) {
         operation_fail(&a->op, 412, "changed", "the cluster has changed since the plan was made");
     } else if (request_has_flag(rq, "dry_run")) {
         api_reply(rq, 200, describe_plan(&a->plan, a->plan.changes));
     } else {
         a->calls = calls_new(m);
-        operation_sleep(&a->op, m->timing.request_ns / 10 * 9, on_overdue);
+        operation_sleep(&a->op, minus_u64(overdue_ns, manager_now(m)), on_overdue);
         start_batch(a);
     }
+}
+
+static void plan_with_present_writers(struct operation *op)
+{
+    struct application *a = container_of(op, struct application, op);
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(op->manager, &i));)
+        group_follow_reports(&v->first);
+
+    if (make_plan(a))
+        follow_plan(a);
+}
+
+void route_apply_config(struct api_request *rq)
+{
+    struct application *a = operation_start(rq, sizeof *a, "apply the configuration");
+    a->op.on_end = end_application;
+    a->done = json_array();
+    a->failed = json_array();
+    a->warnings = json_array();
+    rq->without_event = true; /* Each change has its own. */
+
+    if (!make_plan(a))
+        return;
+
+    /* Clients connect and take the writer's lock without the manager, so only a poll shows them. */
+    if (may_cut_off_writers(&a->plan))
+        operation_refresh(&a->op, COLLECT_PROBLEMS, plan_with_present_writers);
+    else
+        follow_plan(a);
 }

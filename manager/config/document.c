@@ -13,7 +13,6 @@
 #include "base/util/must.h"
 #include "manager/api/operation.h"
 #include "manager/catalog/user_record.h"
-#include "manager/jobs/backup_job.h"
 #include "manager/jobs/launcher.h"
 #include "manager/schedule/template.h"
 
@@ -65,7 +64,7 @@ bool config_has_property(const struct property *p)
 }
 
 /* The trash, drafts and the volumes of deleted claims are no choices of the operator. */
-static bool is_described(const struct managed_volume *v)
+bool config_describes_volume(const struct managed_volume *v)
 {
     if (!v || v->record.state != RECORD_LIVE || draft_has_name(managed_name(v)))
         return false;
@@ -80,7 +79,7 @@ static bool is_described(const struct managed_volume *v)
 struct managed_volume *config_find_volume(struct manager *m, const char *name)
 {
     struct managed_volume *v = managed_name_user(m, name);
-    return is_described(v) && strcmp(managed_name(v), name) == 0 ? v : NULL;
+    return config_describes_volume(v) && strcmp(managed_name(v), name) == 0 ? v : NULL;
 }
 
 bool config_has_driver_clients(const struct managed_volume *v)
@@ -119,7 +118,7 @@ static void correct_properties(const struct managed_volume *v, json_t *all)
 
 json_t *config_describe_volume(const struct managed_volume *v)
 {
-    if (!is_described(v))
+    if (!config_describes_volume(v))
         return NULL;
 
     /* An empty volume must not take the place of a secondary, or of one whose label is unknown. */
@@ -187,7 +186,7 @@ static json_t *name_volumes(const struct manager *m, const struct schedule *s)
     for (unsigned i = 0; i < schedule_count_volumes(s); i++) {
         const struct managed_volume *v =
             managed_peek(m, group_key_parse(schedule_volume(s, i).text));
-        if (is_described(v))
+        if (config_describes_volume(v))
             json_array_append_new(names, json_string(managed_name(v)));
     }
     return config_sort_texts(names);
@@ -284,10 +283,7 @@ static json_t *describe(const struct manager *m, bool only_to_first)
 
 json_t *config_export(struct manager *m)
 {
-    json_t *document = describe(m, true);
-    if (backup_pause_is_on(m->term.catalog))
-        json_put_flag(document, CONFIG_PAUSED, true);
-    return document;
+    return describe(m, true);
 }
 
 json_t *config_export_with_identities(struct manager *m)
@@ -297,7 +293,7 @@ json_t *config_export_with_identities(struct manager *m)
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         const char *origin = *v->record.restored_from ? v->record.restored_from : NULL;
         json_int_t restored_s = (json_int_t)v->record.restored_s;
-        if (is_described(v))
+        if (config_describes_volume(v))
             json_object_set_new(identities, managed_name(v),
                                 json_pack("{ss ss* so*}", "id", group_key(v->id).text,
                                           "restored_from", origin, "restored_s",

@@ -12,7 +12,9 @@
 #include "manager/schedule/schedule.h"
 
 #define CONFIG_VERSION 1
-#define CONFIG_PAUSED "backups_paused" /* A document can begin the pause, but cannot end it. */
+/* A document can begin the pause, but cannot end it. The pause is a passing state and no choice of
+ * the operator, so an export never has it. */
+#define CONFIG_PAUSED "backups_paused"
 
 /* Returns a Config (openapi.json), in which everything is sorted by name. */
 json_t *config_export(struct manager *m);
@@ -23,6 +25,8 @@ json_t *config_describe(struct manager *m);
 
 /* Returns true if the document has this property of a volume. */
 bool config_has_property(const struct property *p);
+/* Returns true if the document has this volume, which may be NULL. */
+bool config_describes_volume(const struct managed_volume *v);
 /* Returns the volume that has this name in the document, or NULL. */
 struct managed_volume *config_find_volume(struct manager *m, const char *name);
 /* Returns true if the CSI driver keeps the nodes that use the volume in its list of clients. */

@@ -187,6 +187,8 @@ static void plan_pause(struct planning *p, const json_t *document)
 {
     if (!json_flag(document, CONFIG_PAUSED) || backup_pause_is_on(p->manager->term.catalog))
         return;
+
+    json_put_flag(p->state, CONFIG_PAUSED, true);
     json_array_append_new(p->plan->changes,
                           json_pack("{ss ss ss s{ss} ss}", "action", "create", "kind", "pause",
                                     "name", "", "after", "restore", "", "message",

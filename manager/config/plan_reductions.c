@@ -4,9 +4,11 @@
  * The routes would judge each change alone. But the operator must see all reductions before the
  * first change, and not those that a later change undoes without a loss. */
 #include "base/api/protection.h"
+#include "base/proto/client_list.h"
 #include "manager/config/plan_internal.h"
 #include "manager/schedule/default_schedule.h"
 #include "manager/watch/proposal.h"
+#include "manager/watch/writers.h"
 
 /* One state of the configuration. */
 struct outlook {
@@ -146,6 +148,56 @@ static void add_interim_schedules(json_t *before, json_t *interim, json_t *after
     }
 }
 
+/* ---- access ---- */
+
+static json_t *list_open_clients(const json_t *clients)
+{
+    json_t *open = json_array();
+    for (size_t i = 0; i < json_array_size(clients); i++)
+        if (client_element_kind(json_text_at(clients, i)) & (ELEMENT_ALL | ELEMENT_PLAIN))
+            json_array_append_new(open, json_string(json_text_at(clients, i)));
+    return open;
+}
+
+static void add_volume_access(json_t *subject, const struct managed_volume *v, json_t *entry,
+                              bool requires_tls)
+{
+    const struct label *label = managed_label(v);
+    json_t *clients = json_object_get(entry, "clients");
+    char list[LABEL_CLIENTS_BYTES];
+    client_list_join(list, clients);
+
+    /* A document does not have the list that the CSI driver maintains, and cannot change it. */
+    struct write_access access = {config_has_driver_clients(v) ? label_clients(label) : list,
+                                  json_flag(entry, "read_only"), requires_tls};
+
+    json_object_set_new(subject, "writers", writers_describe(v, label, access));
+    json_object_set_new(subject, "open_clients", list_open_clients(clients));
+    json_put_count(subject, "read_only", access.is_read_only);
+    json_put_count(subject, "has_lock", !json_flag(entry, "multi_writer"));
+}
+
+/* A volume that the document creates has no data and no writer yet, so it is left out. */
+static void add_access(json_t *state, struct manager *m, const json_t *document)
+{
+    const json_t *settings = json_object_get(document, "settings");
+    bool requires_tls = json_text_is(settings, "require-tls", "on");
+    json_t *cluster = json_object_get(state, "the cluster");
+    json_put_count(cluster, "requires_tls", requires_tls);
+    json_put_count(cluster, "makes_backups", !json_flag(document, CONFIG_PAUSED));
+
+    json_auto_t *defaults = client_list_split(json_text(settings, "default-clients"));
+    json_object_set_new(json_object_get(state, "new volumes"), "open_clients",
+                        list_open_clients(defaults));
+
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        json_t *entry = json_object_get(json_object_get(document, "volumes"), managed_name(v));
+        if (entry && managed_has_label(v) && config_describes_volume(v))
+            add_volume_access(json_object_get(state, managed_name(v)), v, entry, requires_tls);
+    }
+}
+
 void plan_reductions(struct planning *p)
 {
     struct manager *m = p->manager;
@@ -160,5 +212,7 @@ void plan_reductions(struct planning *p)
     add_left_backups(before, m);
     add_unused_templates(before, present, followed);
     add_unused_templates(after, p->state, followed);
+    add_access(before, m, present);
+    add_access(after, m, p->state);
     p->plan->reductions = protection_compare(before, after, &p->plan->accept);
 }

@@ -428,6 +428,27 @@ static void describe_cluster(struct outlook *o)
     json_object_set_new(o->state, "cluster", subject);
 }
 
+/* A change of a volume and the setting require-tls can cut off the writers of a volume. */
+static void describe_writers(struct outlook *o)
+{
+    const char *id;
+    json_t *subject;
+
+    json_object_foreach(o->state, id, subject) {
+        if (!json_object_get(subject, "volume"))
+            continue;
+
+        const struct managed_volume *v = managed_peek(o->manager, group_key_parse(id));
+        struct write_access access = writers_access_of(o->manager, managed_label(v));
+        if (v == o->proposal->volume && o->proposal->access)
+            access = *o->proposal->access;
+        if (changes_kind(o, SETTINGS_KIND) && json_object_get(o->changed, "require-tls"))
+            access.requires_tls = json_text_is(o->changed, "require-tls", "on");
+
+        json_object_set_new(subject, "writers", writers_describe(v, managed_label(v), access));
+    }
+}
+
 /* The catalog comes first, because a reader must not miss the loss of its majority. */
 static void describe_all_copies(struct outlook *o)
 {
@@ -461,8 +482,12 @@ static json_t *describe(struct manager *m, const struct proposal *p, const struc
     describe_schedules(&o, sets_template ? scope->key : "");
     if (sets_template && !o.has_follower)
         describe_template(&o, scope->key);
-    if (scope->changes && strcmp(scope->kind, SETTINGS_KIND) == 0)
+
+    bool changes_settings = scope->changes && strcmp(scope->kind, SETTINGS_KIND) == 0;
+    if (changes_settings)
         describe_new_volumes(&o);
+    if (changes_settings || scope->volume)
+        describe_writers(&o);
     describe_mirrors(&o);
 
     json_decref(o.changed);

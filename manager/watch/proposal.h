@@ -8,6 +8,7 @@
 #define QBD_MANAGER_WATCH_PROPOSAL_H
 
 #include "manager/api/operation.h"
+#include "manager/watch/writers.h"
 
 /* A change that has not happened yet. A zeroed struct changes nothing. It owns no member. */
 struct proposal {
@@ -19,6 +20,7 @@ struct proposal {
 
     const struct managed_volume *volume; /* It gets `label`. Nothing else may change then. */
     const struct label *label;
+    const struct write_access *access; /* That volume's new access, or NULL. */
     bool opts_out; /* That volume also turns its property default-schedule off. */
 
     const struct inventory_node *removed_disk;

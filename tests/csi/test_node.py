@@ -328,7 +328,7 @@ def raw_block(rig, v):
     v.capability = block("MULTI_NODE_MULTI_WRITER")
     v.grant(shared=True).up()
     device = rig.sh(f"{put} 2>/dev/null && stat -c %T {v.target}").stdout
-    rig.storage.qbd("volume", "set", v.name, "clients", "other")
+    rig.storage.qbd("volume", "set", v.name, "clients", "other", "--yes")
     v.await_condition(True, "lost the volume")
     # The old pod's device must not lead to the next volume.
     following = Volume(rig, "following", block()).grant().up()

@@ -81,6 +81,7 @@ set(rows
   "cluster/interfaces           full     nightly  -     25"
   "cluster/trust                full     nightly  -     70"
   "cluster/config               full     nightly  -     12"
+  "cluster/access_changes       full     nightly  -     8"
   "cluster/logins               quick    nightly  -     8"
   "cluster/web_network          full     nightly  -     12"
   "cluster/events               full     nightly  -     30"

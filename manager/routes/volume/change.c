@@ -30,7 +30,9 @@ struct alteration {
     char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
     struct referrers referrers; /* Before a rename. */
-    bool has_effect;            /* The label or the record was not yet as the request wants it. */
+    struct why accepted_fence;  /* The writers whose fence the caller was asked to accept. */
+    struct writers_cut_off cut_off;
+    bool has_effect; /* The label or the record was not yet as the request wants it. */
 };
 
 static bool asks_for(const struct alteration *a, const char *key)
@@ -171,6 +173,49 @@ static void alter_properties(const struct alteration *a, struct label *label)
         TEXT_SET(label->disk_class, a->home.s);
 }
 
+static bool asks_to_accept(const struct alteration *a)
+{
+    return json_object_get(a->op.rq->query, "accept");
+}
+
+/* A request that removes elements names the clients that it fences. One that adds a name can
+ * exclude the writers that have needed no element, but is refused if one of them is attached. */
+static bool may_fence_in_passing(const struct alteration *a, const struct label *label)
+{
+    bool is_attached = label_next_attachment(label, &(struct host_token){0});
+    return a->clients || (a->add_clients && !a->remove_clients && !is_attached);
+}
+
+/* Checks the writers that an edit cuts off, and remembers them for the event. */
+static int check_writers(struct change *c, const struct label *before, const struct label *after)
+{
+    struct alteration *a = c->user;
+    struct writers_cut_off cut =
+        writers_compare(c->group->volume, before, writers_access_of(a->op.manager, after));
+
+    bool needs_consent = *cut.fenced.text && asks_to_accept(a) && may_fence_in_passing(a, before);
+    if (needs_consent && strcmp(cut.fenced.text, a->accepted_fence.text) != 0)
+        return change_refuse(
+            c, -EBADE, "its writers have just changed, and the list would now fence %s; try again",
+            cut.fenced.text);
+
+    /* An attempt that finds the work of an earlier one cuts off no writer. */
+    if (*cut.fenced.text || *cut.stopped.text)
+        a->cut_off = cut;
+    return 0;
+}
+
+/* The event of an unknown outcome needs these effects too, so they are noted before the command. */
+static void note_effects(const struct alteration *a)
+{
+    struct why note = {""};
+    if (*a->cut_off.fenced.text)
+        why_append(&note, "this fences %s", a->cut_off.fenced.text);
+    if (*a->cut_off.stopped.text)
+        why_append(&note, "this stops the writes of %s", a->cut_off.stopped.text);
+    TEXT_SET(a->op.rq->event_note, note.text);
+}
+
 static bool only_places(const struct alteration *a)
 {
     size_t n_placing = (size_t)asks_for(a, "replicas") + (size_t)asks_for(a, "class") +
@@ -203,7 +248,13 @@ static int alter(struct change *c, struct membership *m)
 
     /* A growth that is refused must create no groups. */
     err = permission_check_edit(c, &before, m);
-    return err < 0 ? err : allocation_cover(c->user, m);
+    if (err == 0)
+        err = check_writers(c, &before.label, &m->label);
+    if (err < 0)
+        return err;
+
+    note_effects(a);
+    return allocation_cover(c->user, m);
 }
 
 static int undelete(struct change *c, struct membership *m)
@@ -490,6 +541,22 @@ static void find_home(struct alteration *a)
         a->home = classes_home(a->op.volume);
 }
 
+/* Returns the access that the request would leave. Its list is in `list`. */
+static struct write_access foresee_access(const struct alteration *a,
+                                          char list[LABEL_CLIENTS_BYTES])
+{
+    struct label label = *managed_label(a->op.volume);
+    volumes_set_properties(a->op.rq, &label);
+    struct write_access access = writers_access_of(a->op.manager, &label);
+    text_set(list, access.clients, LABEL_CLIENTS_BYTES);
+    access.clients = list;
+
+    /* The caller need not decide about a list that the edit will refuse. */
+    if (may_fence_in_passing(a, &label) && edit_list(a, &label, list, &(struct why){0}) < 0)
+        text_set(list, label_clients(&label), LABEL_CLIENTS_BYTES);
+    return access;
+}
+
 static bool check_proposal(struct alteration *a)
 {
     const struct managed_volume *v = a->op.volume;
@@ -502,9 +569,14 @@ static bool check_proposal(struct alteration *a)
     if (a->name && permission_check(v, 0, ACTION_RENAME, &refusal) == 0)
         TEXT_SET(label.name, a->name);
 
+    char list[LABEL_CLIENTS_BYTES];
+    struct write_access access = foresee_access(a, list);
+    a->accepted_fence = writers_compare(v, managed_label(v), access).fenced;
+
     bool opts_out = json_is_false(json_object_get(a->op.rq->body, "default_schedule"));
-    return proposal_check(a->op.rq,
-                          (struct proposal){.volume = v, .label = &label, .opts_out = opts_out});
+    return proposal_check(
+        a->op.rq,
+        (struct proposal){.volume = v, .label = &label, .access = &access, .opts_out = opts_out});
 }
 
 /* A later restore may fill the volume from this backup, so only an operator may name it. */
@@ -564,6 +636,7 @@ static void begin_alteration(struct operation *op)
     struct alteration *a = container_of(op, struct alteration, op);
     struct managed_volume *v = op->volume;
     struct api_request *rq = op->rq;
+    group_follow_reports(&v->first);
     if (!check_hosts(a) || !check_room_in_class(a) || !check_proposal(a))
         return;
 
@@ -602,8 +675,13 @@ void route_change_volume(struct api_request *rq)
     if (!check_code(a) || !read_alteration(a) || !check_clients(a))
         return;
 
-    /* The room for another class depends on the present fill of the disks. */
-    if (asks_for(a, "class"))
+    /* Clients connect and take the writer's lock without the manager, so only a poll shows them.
+     * The room for another class depends on the present fill of the disks. */
+    bool may_cut_off =
+        may_fence_in_passing(a, managed_label(v)) || json_flag(rq->body, "read_only");
+    if (may_cut_off && asks_to_accept(a))
+        operation_refresh_group(&a->op, v->id, begin_alteration);
+    else if (asks_for(a, "class"))
         operation_refresh(&a->op, COLLECT_ROWS, begin_alteration);
     else
         begin_alteration(&a->op);

@@ -38,7 +38,7 @@ def roles(a, client):
         guest.expect(201 if n < 29 else 409, "POST", snapshots, {"name": f"s{n}"})
     a.qbd("snapshot", "create", "db@backup-export-00000002")
     guest.expect(403, "DELETE", f"{snapshots}/backup-export-00000002")
-    a.qbd("volume", "set", "db", "clients", "other")
+    a.qbd("volume", "set", "db", "clients", "other", "--yes")
     guest.expect(403, "DELETE", f"{snapshots}/backup-export-00000001")
     guest.expect(403, "DELETE", attachment, None, "not_admitted")
     require(a.json("volume", "show", "db")["attached_hosts"] == [], "the list is no fence")

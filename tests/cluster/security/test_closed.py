@@ -105,7 +105,7 @@ def last_storage_host(a, b):
     a.qbd("volume", "create", "vm", "4M", "--replicas", 1)
     uri = secure(b, "vm", b)
     for fence, lift in [
-        (("set", "vm", "clients", "guest"), ("disallow", "vm", "storage:listed")),
+        (("set", "vm", "clients", "guest", "--yes"), ("disallow", "vm", "storage:listed")),
         (("disallow", "vm", "b"), ("set", "vm", "clients", "")),
     ]:
         a.qbd("volume", "set", "vm", "clients", "b")

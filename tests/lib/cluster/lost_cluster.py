@@ -117,6 +117,6 @@ def wait_saved(old, empty, target, key):
 
 def require_same_export(new, expected):
     actual = export(new)
-    require(actual.pop(PAUSED), "the export lacks the pause")
+    require(is_paused(new) and PAUSED not in actual, "only the cluster has the pause")
     expected["volumes"].pop("scratch", None)
     require(actual == expected, f"{actual} differs from {expected}")

@@ -40,6 +40,8 @@ static const char *find_omission(const struct invocation *in, const struct reduc
         return ", because --keep-backups is missing";
     if (strcmp(kind, "schedule_ended") == 0 && !names_all_volumes(in, reduction))
         return ", although the command does not name each of them";
+    if (strcmp(kind, "writer_fenced") == 0)
+        return ", because the new list of clients does not admit them";
     return NULL;
 }
 

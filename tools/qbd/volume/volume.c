@@ -495,7 +495,7 @@ static const struct verb volume_verbs[] = {
     {"set", "VOLUME KEY VALUE", "Change a property of a volume", set_property,
      .options = {VERB_JSON, VERB_YES}, .details = set_help},
     {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
-     .options = {VERB_JSON},
+     .options = {VERB_JSON, VERB_YES},
      .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
                 "  NAME                A host, or a client of qbd client add\n"
                 "  all                 Every client with a certificate or a pre-shared key\n"
