@@ -17,6 +17,7 @@
 
 #define EXPIRY_WARNING_DAYS 30
 #define LOOP_DEVICES_MAX 4u /* A longer chain of loop devices is not followed. */
+#define VPD_HEADER_BYTES 4u /* The serial number follows them in page 0x80 of a SCSI device. */
 
 void check_mount(const char *path, struct mount_facts *ret)
 {
@@ -141,8 +142,36 @@ struct expiry check_expiry(struct tls *t, enum tls_part part)
     return (struct expiry){parts[part].name, parts[part].remedy, days, days < EXPIRY_WARNING_DAYS};
 }
 
-/* Reads an attribute of a device in sysfs. A partition has the attributes of the drive above it. */
-static bool read_attribute(const char *device, const char *name, char text[256])
+/* A drive pads its model and its serial number with spaces. Returns false if there is no word. */
+static bool read_words(FILE *f, char text[256])
+{
+    bool found = false;
+    char word[64], *end = text;
+    for (; end < text + 128 && fscanf(f, "%63s", word) == 1; found = true)
+        end = stpcpy(stpcpy(end, found ? " " : ""), word);
+    return found;
+}
+
+/* Returns what a newer kernel shows in device/serial, which ends at the first NUL. */
+static bool read_serial_page(FILE *f, char text[256])
+{
+    char page[512] = "";
+    char *serial = page + VPD_HEADER_BYTES;
+    if (fread(page, 1, sizeof page - 1, f) <= VPD_HEADER_BYTES || !*serial)
+        return false;
+
+    FILE *words = fmemopen(serial, strlen(serial), "r");
+    if (!words)
+        return false;
+
+    bool found = read_words(words, text);
+    fclose(words);
+    return found;
+}
+
+/* Reads a file of a device in sysfs. A partition has the files of the drive above it. */
+static bool read_with(bool (*parse)(FILE *f, char text[256]), const char *device, const char *name,
+                      char text[256])
 {
     bool found = false;
     for (int above = 0; !found && above < 2; above++) {
@@ -152,13 +181,15 @@ static bool read_attribute(const char *device, const char *name, char text[256])
         if (!f)
             continue;
 
-        /* A drive pads its model and its serial number with spaces. */
-        char word[64], *end = text;
-        for (; end < text + 128 && fscanf(f, "%63s", word) == 1; found = true)
-            end = stpcpy(stpcpy(end, found ? " " : ""), word);
+        found = parse(f, text);
         fclose(f);
     }
     return found;
+}
+
+static bool read_attribute(const char *device, const char *name, char text[256])
+{
+    return read_with(read_words, device, name, text);
 }
 
 struct drive check_drive(const char *path, const char *disk_class)
@@ -183,4 +214,41 @@ struct drive check_drive(const char *path, const char *disk_class)
     if (*disk_class)
         TEXT_SET(d.disk_class, disk_class);
     return d;
+}
+
+static void add_identity(struct drive_identities *ids, const char *text)
+{
+    assert(ids->n < DRIVE_IDENTITIES_MAX);
+    TEXT_SET(ids->text[ids->n], text);
+    ids->n++;
+}
+
+struct drive_identities check_drive_identities(const char *path)
+{
+    struct drive_identities ids = {0};
+    char real[PATH_MAX], device[PATH_MAX], text[256];
+    if (!find_device(realpath(path, real) ? real : path, device))
+        return (struct drive_identities){.n = 1};
+
+    /* All kernels show the WWID of a SCSI or SATA drive. It also tells the volumes of a controller
+     * apart, which may share one serial number. */
+    bool has_wwid = read_attribute(device, "device/wwid", text);
+    if (has_wwid)
+        add_identity(&ids, text);
+
+    /* NVMe has the first of these files, and virtio the second. */
+    if (read_attribute(device, "device/serial", text))
+        add_identity(&ids, text);
+    if (read_attribute(device, "serial", text))
+        add_identity(&ids, text);
+
+    /* Only newer kernels have device/serial for SCSI. The older ones have the drive's raw page. */
+    bool has_serial_page = read_with(read_serial_page, device, "device/vpd_pg80", text);
+    if (has_serial_page)
+        add_identity(&ids, text);
+
+    /* Without a WWID, such an older kernel has no attribute that names the drive. */
+    if (ids.n == 0 || (has_serial_page && !has_wwid))
+        add_identity(&ids, "");
+    return ids;
 }

@@ -35,4 +35,16 @@ struct expiry check_expiry(struct tls *t, enum tls_part part);
 /* Describes the drive that holds a directory. An empty `disk_class` is detected. */
 struct drive check_drive(const char *path, const char *disk_class);
 
+#define DRIVE_IDENTITIES_MAX 5u
+
+/* The texts by which any kernel may name one drive. The first depends least on the kernel. An empty
+ * text stands for a kernel that shows no identity of that drive. */
+struct drive_identities {
+    unsigned n; /* At least 1. */
+    char text[DRIVE_IDENTITIES_MAX][sizeof(((struct drive *)0)->serial)];
+};
+/* Reads them for the drive that holds a path. Disks store their hashes, so the spelling of a text
+ * must never change. */
+struct drive_identities check_drive_identities(const char *path);
+
 #endif

@@ -2,13 +2,18 @@
 /* See file_origin.h. */
 #include "replica/store/file_origin.h"
 
+#include <endian.h>
 #include <fcntl.h>
+#include <linux/btrfs.h>
+#include <linux/btrfs_tree.h>
 #include <linux/fiemap.h>
 #include <linux/fs.h>
 #include <linux/magic.h>
+#include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/random.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
 #include <sys/vfs.h>
 #include <unistd.h>
 
@@ -30,15 +35,74 @@ static uint64_t inode_with_generation(int fd, const struct statx *st)
 }
 
 /* A snapshot or a clone keeps all attributes of its files. But on btrfs it is another subvolume,
- * and otherwise it may be on a drive with another serial number. */
-static uint32_t hash_of_place(int fd, const char *path)
+ * and otherwise it may be on a drive with another identity. Kernels describe that place in
+ * different ways, so it has a hash for each. The first is the same on all kernels. */
+struct place {
+    unsigned n;
+    uint32_t hash[DRIVE_IDENTITIES_MAX];
+};
+static_assert(FILE_ORIGIN_ALIASES >= 2 * DRIVE_IDENTITIES_MAX, "each hash has two ids");
+
+static void add_hash(struct place *place, const void *bytes, size_t len)
+{
+    assert(place->n < ARRAY_LEN(place->hash));
+    place->hash[place->n++] = crc32c(bytes, len);
+}
+
+/* Computes the f_fsid that statfs() reports on most kernels, from the UUID and the subvolume. */
+static bool find_subvolume_id(int fd, uint32_t ret[2])
+{
+    struct btrfs_ioctl_fs_info_args info = {0};
+    struct btrfs_ioctl_ino_lookup_args root = {.objectid = BTRFS_FIRST_FREE_OBJECTID};
+    if (ioctl(fd, BTRFS_IOC_FS_INFO, &info) < 0 || ioctl(fd, BTRFS_IOC_INO_LOOKUP, &root) < 0)
+        return false;
+
+    uint32_t uuid[4];
+    memcpy(uuid, info.fsid, sizeof uuid);
+    ret[0] = be32toh(uuid[0] ^ uuid[2]) ^ (uint32_t)(root.treeid >> 32);
+    ret[1] = be32toh(uuid[1] ^ uuid[3]) ^ (uint32_t)root.treeid;
+    return true;
+}
+
+/* Returns the number of the block device that holds a path, or 0. */
+static dev_t find_device_number(const char *path)
+{
+    char text[32], *colon;
+    struct drive drive = check_drive(path, "");
+    if (!file_read_text(text, sizeof text, "/sys/class/block/%s/dev", basename(drive.device)))
+        return 0;
+
+    unsigned long first = strtoul(text, &colon, 10);
+    return *colon == ':' ? makedev(first, strtoul(colon + 1, NULL, 10)) : 0;
+}
+
+static struct place place_on_btrfs(int fd, const char *path, const struct statfs *fs)
+{
+    struct place place = {0};
+    uint32_t id[2];
+    if (find_subvolume_id(fd, id)) {
+        add_hash(&place, id, sizeof id);
+
+        /* Some kernels mix the number of the device into f_fsid, which can change at each boot. */
+        id[1] ^= (uint32_t)find_device_number(path);
+        add_hash(&place, id, sizeof id);
+    }
+
+    add_hash(&place, &fs->f_fsid, sizeof fs->f_fsid);
+    return place;
+}
+
+static struct place place_of(int fd, const char *path)
 {
     struct statfs fs;
     if (fstatfs(fd, &fs) == 0 && (uint32_t)fs.f_type == BTRFS_SUPER_MAGIC)
-        return crc32c(&fs.f_fsid, sizeof fs.f_fsid);
+        return place_on_btrfs(fd, path, &fs);
 
-    struct drive drive = check_drive(path, "");
-    return crc32c(drive.serial, strlen(drive.serial));
+    struct place place = {0};
+    struct drive_identities ids = check_drive_identities(path);
+    for (unsigned i = 0; i < ids.n; i++)
+        add_hash(&place, ids.text[i], strlen(ids.text[i]));
+    return place;
 }
 
 /* Stores the offset of the marker, or 0. Returns false if the file system cannot tell. */
@@ -95,7 +159,16 @@ struct file_origin file_origin_of(const char *path)
     bool times_differ =
         st.stx_ctime.tv_sec != st.stx_mtime.tv_sec || st.stx_ctime.tv_nsec != st.stx_mtime.tv_nsec;
 
-    uint64_t file = has_birth ? birth_ns : inode_with_generation(fd, &st);
-    return (struct file_origin){.id = file ^ hash_of_place(fd, path) ^ ensure_marker(fd),
-                                .was_touched = times_differ};
+    uint64_t inode = inode_with_generation(fd, &st), file = has_birth ? birth_ns : inode;
+    struct place place = place_of(fd, path);
+    uint64_t marker = ensure_marker(fd);
+    struct file_origin origin = {.id = file ^ place.hash[0] ^ marker, .was_touched = times_differ};
+
+    /* An older kernel may have reported no birth times for this file system. */
+    uint64_t *alias = origin.aliases;
+    for (unsigned i = 0; i < place.n; i++) {
+        *alias++ = file ^ place.hash[i] ^ marker;
+        *alias++ = inode ^ place.hash[i] ^ marker;
+    }
+    return origin;
 }

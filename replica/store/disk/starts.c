@@ -22,13 +22,21 @@ static uint64_t newest_incarnation(const struct starts_page *p)
     return p->start[p->n - 1].incarnation;
 }
 
+static bool has_id(const struct file_origin *origin, uint64_t id)
+{
+    for (unsigned i = 0; i < FILE_ORIGIN_ALIASES; i++)
+        if (origin->aliases[i] == id)
+            return true;
+    return origin->id == id;
+}
+
 static bool files_are_copies(const struct starts_page *p, const struct file_origin *origin)
 {
     if (origin->id == 0)
         return false;
     if (p->wal_id == 0)
         return origin->expects_record;
-    return p->wal_id != origin->id || origin->was_touched;
+    return !has_id(origin, p->wal_id) || origin->was_touched;
 }
 
 /* Adds the current start to the list in memory, and records how far the previous start came. */

@@ -13,9 +13,13 @@
 #include "replica/store/disk/format.h"
 #include "replica/store/disk/tolerant_read.h"
 
+#define FILE_ORIGIN_ALIASES 10u
+
 /* What the file system tells about a shard's WAL before a start. All zero means nothing. */
 struct file_origin {
-    uint64_t id;      /* A copy of the file has another one. */
+    uint64_t id; /* A copy of the file has another one. */
+    /* The ids that other kernels or version 0.5 may have given to the same file, and zeroes. */
+    uint64_t aliases[FILE_ORIGIN_ALIASES];
     bool was_touched; /* Its attributes were set after the last write, as a restore does. */
     /* All disks of the cluster record the id, so a list without one comes from an old backup. */
     bool expects_record;

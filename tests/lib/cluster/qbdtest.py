@@ -753,11 +753,11 @@ class Test:
     def path(self, name):
         return os.path.join(self.dir, name)
 
-    def mount(self, name, size):
+    def mount(self, name, size, mkfs="mkfs.ext4 -q -F -m0"):
         """Mounts a new file system of `size` bytes until the test ends, and returns its path."""
         image, at = self.path(name + ".img"), self.path(name)
         run(["truncate", "-s", str(size), image])
-        run(["mkfs.ext4", "-q", "-F", "-m0", image])
+        run([*mkfs.split(), image])
         os.mkdir(at)
         if os.geteuid() != 0 or run(["mount", "-o", "loop", image, at], check=False).returncode:
             print("SKIP: a loop mount needs root and a loop device")
