@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/log/log.h"
+#include "base/log/log_file.h"
 #include "base/util/thread.h"
 
 static struct {
@@ -32,6 +33,8 @@ static struct {
 
 static bool write_all(const char *p, size_t n)
 {
+    log_file_trim(STDERR_FILENO);
+
     while (n > 0) {
         ssize_t done = write(STDERR_FILENO, p, n);
         if (done < 0 && errno == EAGAIN) /* another process has set O_NONBLOCK */

@@ -5,12 +5,14 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#include "base/log/log_file.h"
 #include "base/util/json.h"
 #include "tools/lib/common/process.h"
 
 #define CHUNK_BYTES 65536u
 #define CHUNKS_MAX 16u /* For one file in one call, so that a flood cannot delay the caller. */
-#define FILE_MAX_BYTES (16 << 20)
+/* The relay empties a file before its daemon trims it, because it would repeat the kept lines. */
+#define FILE_MAX_BYTES (LOG_FILE_MAX_BYTES / 2)
 
 json_t *log_relay_open(const struct host *h)
 {

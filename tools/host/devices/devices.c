@@ -19,13 +19,13 @@
 #include <unistd.h>
 
 #include "base/daemon/daemon.h"
+#include "base/log/log_file.h"
 #include "base/process/child.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/device/stock.h"
 #include "tools/host/devices/device.h"
 #include "tools/host/devices/examine.h"
-#include "tools/lib/common/outcome.h"
 #include "tools/lib/common/program.h"
 
 #define TICK_MS 100u
@@ -237,7 +237,7 @@ static int leave_caller(const struct device_service *s, struct why *why)
     if (daemon(0, 0) < 0)
         return why_set(why, "cannot continue in the background: %s", strerror(errno));
 
-    int log = open(path, O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW | O_CLOEXEC, 0644);
+    int log = open(path, LOG_FILE_FLAGS | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0644);
     if (log >= 0) {
         dup2(log, STDERR_FILENO);
         close(log);

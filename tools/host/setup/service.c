@@ -53,7 +53,7 @@ int service_run(const struct host *h, const char *what, const char *const *argv,
     struct host_path log = host_path(h, "logs/setup.log");
     struct process_start s = {
         .log = log.s, .discard_stdout = true, .hides_s3 = true, .argv = argv, .dies_with_us = true};
-    off_t log_start = process_log_size(log.s);
+    off_t log_start = process_prepare_log(log.s);
     int status = 0;
 
     pid_t pid = host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ? -1 : process_start(&s, why);
@@ -247,7 +247,7 @@ static int spawn(const struct host *h, const struct node *n, const char *const *
     if (ready.fd < 0)
         return -1;
 
-    off_t log_start = process_log_size(log.s);
+    off_t log_start = process_prepare_log(log.s);
     pid_t pid = process_start(&s, why);
     unsetenv("NOTIFY_SOCKET");
 

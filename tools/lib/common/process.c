@@ -17,6 +17,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/log/log_file.h"
 #include "base/util/file.h"
 
 /*
@@ -128,7 +129,7 @@ static _Noreturn void exec_daemon(const struct process_start *s)
 
 pid_t process_start(const struct process_start *s, struct why *why)
 {
-    int report = -1, log = open(s->log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
+    int report = -1, log = open(s->log, LOG_FILE_FLAGS | O_CREAT | O_CLOEXEC, 0644);
     struct child_setup setup = {{CHILD_DEV_NULL, s->discard_stdout ? CHILD_DEV_NULL : log, log},
                                 .n_fds = 3,
                                 .keeps_others_until_exec = true,
@@ -158,6 +159,15 @@ off_t process_log_size(const char *log)
 {
     struct stat st;
     return stat(log, &st) == 0 ? st.st_size : 0;
+}
+
+off_t process_prepare_log(const char *log)
+{
+    /* The new process would trim a large log with its first line, which moves all positions. */
+    FILE_FD fd = open(log, LOG_FILE_FLAGS | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0)
+        log_file_trim(fd);
+    return process_log_size(log);
 }
 
 /* Opens the log at log_start. Returns NULL, with errno set, if the log cannot be read. */

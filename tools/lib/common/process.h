@@ -44,11 +44,13 @@ struct process_start {
 
 /* Starts a child process in a new session (setsid). Returns its pid, or -1. */
 pid_t process_start(const struct process_start *s, struct why *why);
-/*
- * Returns the size of a log in bytes, or 0 if it does not exist. Take it before starting a process
- * and pass it as `log_start` to the functions below, so that they skip earlier runs.
- */
+/* Returns the size of a log in bytes, or 0 if it does not exist. */
 off_t process_log_size(const char *log);
+/*
+ * Trims a log that is too large, and returns its size. Call it before starting a process and pass
+ * the result as `log_start` to the functions below, so that they skip earlier runs.
+ */
+off_t process_prepare_log(const char *log);
 /* Appends the log's path and its last error after log_start to `why`. Returns -1. */
 int process_quote_error(const char *log, off_t log_start, struct why *why);
 /*
