@@ -273,6 +273,13 @@ def export_to_a_device(t, a):
 
 def a_fifo_waits_for_its_other_end(a):
     shell(a, "mkfifo fifo")
+    for command, notice, other_end in (
+        (f"{IMPORT} fifo later", "no program writes to fifo", "cat disk.raw >fifo"),
+        ("qbd volume export later fifo", "no program reads from fifo", "cmp fifo disk.raw"),
+    ):
+        until_notice = f"until grep -qs 'waiting: {notice}' notices; do sleep 0.1; done"
+        shell(a, f"rm -f notices; {command} 2>notices & {until_notice}; {other_end}; wait $!")
+
     for command in f"{IMPORT} fifo bad", "qbd volume export vm fifo":
         result = shell(a, f"timeout --preserve-status -k 60 1 {command}", check=False)
         refused(result, "interrupted", 128 + signal.SIGTERM)

@@ -36,23 +36,36 @@ int image_fail(const struct image *im, const char *verb, int error, struct why *
     return why_set(why, "cannot %s %s: %s", verb, image_title(im), strerror(error ? error : EIO));
 }
 
+/* Sleeps for `ms`, and tells the user about a wait that has become long. */
+static int wait_for_other_end(const struct image *im, bool writes, uint64_t ms, uint64_t began_ms,
+                              struct why *why)
+{
+    struct why reason;
+    why_set(&reason, "no program %s %s", writes ? "reads from" : "writes to", image_title(im));
+    return task_retry_after(ms, began_ms, reason.text, why);
+}
+
 int image_await_stream(const struct image *im, short event, struct why *why)
 {
-    while (task_check(why) == 0)
-        if (poll(&(struct pollfd){.fd = im->fd, .events = event}, 1, POLL_MS) > 0)
-            return 0;
-    return -1;
+    uint64_t began_ms = clock_now_ms();
+    if (task_check(why) < 0)
+        return -1;
+
+    while (poll(&(struct pollfd){.fd = im->fd, .events = event}, 1, POLL_MS) <= 0)
+        if (wait_for_other_end(im, event == POLLOUT, 0, began_ms, why) < 0)
+            return -1;
+    return 0;
 }
 
 /* A blocking open would wait for the other end, and no signal would end that. */
 static int open_fifo(struct image *im, bool writes, struct why *why)
 {
     int flags = (writes ? O_WRONLY : O_RDONLY) | O_CLOEXEC;
-    while ((im->fd = open(im->name, flags | O_NONBLOCK)) < 0 && errno == ENXIO) {
-        if (task_check(why) < 0)
+    uint64_t began_ms = clock_now_ms();
+    while ((im->fd = open(im->name, flags | O_NONBLOCK)) < 0 && errno == ENXIO)
+        if (wait_for_other_end(im, writes, POLL_MS, began_ms, why) < 0)
             return -1;
-        poll(NULL, 0, POLL_MS);
-    }
+
     return im->fd < 0 || fcntl(im->fd, F_SETFL, flags) < 0 ? image_fail(im, "open", errno, why) : 0;
 }
 
