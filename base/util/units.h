@@ -26,6 +26,19 @@ static inline struct unit_text units_size(uint64_t bytes)
     return t;
 }
 
+/* Returns a text such as "1536M", which a user can type. A message states a limit in this form,
+ * because a rounded limit may lie on the wrong side of the refused size. */
+static inline struct unit_text units_exact_size(uint64_t bytes)
+{
+    static const char *const suffix[] = {"", "K", "M", "G", "T", "P"};
+    struct unit_text t;
+    unsigned u = 0;
+    for (; bytes > 0 && bytes % 1024 == 0 && u + 1 < ARRAY_LEN(suffix); u++)
+        bytes /= 1024;
+    snprintf(t.s, sizeof t.s, "%llu%s", (unsigned long long)bytes, suffix[u]);
+    return t;
+}
+
 /* Returns a text such as "90 s", "15 min", "3 h" or "2 days". It rounds down. */
 static inline struct unit_text units_duration(uint64_t ns)
 {

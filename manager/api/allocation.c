@@ -172,7 +172,7 @@ void allocation_refuse(struct operation *op, int err)
 
     if (err == -EFBIG)
         operation_fail(op, 400, "invalid", "it can have at most %s",
-                       units_size(plan_size_max_blocks(label) * BLOCK_SIZE).s);
+                       units_exact_size(plan_size_max_blocks(label) * BLOCK_SIZE).s);
     else if (err == -EDQUOT)
         operation_fail(op, 507, "no_space", "the catalog is full; delete unused volumes");
     else if (err == -ENODEV && label_is_coded(label))

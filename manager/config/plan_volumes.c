@@ -96,7 +96,7 @@ static int check_values(struct planning *p, const struct place *at, json_t *chan
     if (json_object_get(changed, "size_bytes") && !is_valid_size)
         return planning_refuse(p, PLACE(at, "size_bytes"),
                                "the size must be a multiple of 4096, from 4K to %s",
-                               units_size(most_bytes).s);
+                               units_exact_size(most_bytes).s);
 
     for_each_property(property) {
         const json_t *value = json_object_get(changed, property->member);

@@ -244,7 +244,7 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
 
     if (changes_rate && values[SETTING_FLOOR] > ceiling)
         why_set(why, "resync-floor (%s) must not be above resync-ceiling (%s)",
-                units_size(values[SETTING_FLOOR]).s, units_size(ceiling).s);
+                units_exact_size(values[SETTING_FLOOR]).s, units_exact_size(ceiling).s);
     else if (values[SETTING_REQUIRE_TLS] && !m->tls)
         why_set(why, "require-tls would refuse all clients: this cluster has no TLS");
     else

@@ -319,7 +319,7 @@ static void answer_for_existing(struct creation *c, const struct managed_volume 
             &c->op, 409, "name_taken",
             "a volume with this name already exists (size %s, replicas %u, sector size %u); "
             "choose another name",
-            units_size((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas,
+            units_exact_size((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas,
             label_sector_bytes(&ms->label));
 }
 
@@ -451,7 +451,7 @@ static void choose_base(struct operation *op)
             CLONE_DEPTH_MAX, managed_name(origin));
     else if (c->first.size_blocks < row->size_blocks)
         operation_fail(op, 400, "invalid", "a clone must be at least as large as its snapshot (%s)",
-                       units_size(row->size_blocks * BLOCK_SIZE).s);
+                       units_exact_size(row->size_blocks * BLOCK_SIZE).s);
     else if (c->asked_sector_bytes && c->asked_sector_bytes != label_sector_bytes(&c->first.label))
         operation_fail(op, 400, "invalid",
                        "a clone must have the sector size of its snapshot (%u bytes)",

@@ -14,7 +14,7 @@ bool volumes_check_size(struct api_request *rq, json_int_t size_bytes)
         return true;
 
     api_fail(rq, 400, "invalid", "the size of a volume must be a multiple of 4K, from 4K to %s",
-             units_size(most_blocks * BLOCK_SIZE).s);
+             units_exact_size(most_blocks * BLOCK_SIZE).s);
     return false;
 }
 

@@ -630,7 +630,7 @@ int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes, s
     uint64_t most = min_u64(SHARD_BYTES_MAX, EXTENTS_MAX * old.extent_bytes) * old.shard_count;
     if (capacity_bytes && (capacity_bytes < datadir_limit_bytes(&old) || capacity_bytes > most))
         return why_set(why, "the --capacity of %s must be between its present %s and %s", old.name,
-                       units_size(datadir_limit_bytes(&old)).s, units_size(most).s);
+                       units_exact_size(datadir_limit_bytes(&old)).s, units_exact_size(most).s);
 
     next->capacity_bytes = capacity_bytes;
     datadir_choose_geometry(next, shard_limit(path, next));

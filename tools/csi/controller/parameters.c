@@ -116,7 +116,7 @@ int64_t controller_choose_size(struct grpc_call *call, struct size_range range, 
 {
     if (range.required_bytes > SIZE_MAX_BYTES)
         return grpc_fail(call, GRPC_OUT_OF_RANGE, "a volume can have at most %s",
-                         units_size(SIZE_MAX_BYTES).s);
+                         units_exact_size(SIZE_MAX_BYTES).s);
 
     /* Whole MiB are preferred. Whole blocks are the fallback if the limit is too close for that. */
     int64_t size_bytes = least_bytes;

@@ -82,11 +82,12 @@ static int check_format(const struct host *h, const struct node *disk, const str
         return 0;
 
     if (f->capacity_bytes && f->capacity_bytes != has.capacity_bytes)
-        return why_set(why,
-                       "the disk %s exists with a capacity of %s; leave out --capacity, or run qbd "
-                       "disk grow",
-                       disk->name,
-                       units_size(has.capacity_bytes ? has.capacity_bytes : has.limit_bytes).s);
+        return why_set(
+            why,
+            "the disk %s exists with a capacity of %s; leave out --capacity, or run qbd "
+            "disk grow",
+            disk->name,
+            units_exact_size(has.capacity_bytes ? has.capacity_bytes : has.limit_bytes).s);
 
     const char *option = f->wal_bytes && f->wal_bytes != has.wal_bytes            ? "--wal-size"
                          : f->extent_bytes && f->extent_bytes != has.extent_bytes ? "--extent-size"

@@ -316,7 +316,7 @@ static int check_empty_drive(const struct host *h, const struct new_disks *d,
         return why_set(why, "%s holds no disk; run qbd disk add to format a new one", drive->path);
     if (drive->size_bytes >> 20 < needed_mib)
         return why_set(why, "%s has only %s, and a disk needs %s; give a larger drive", drive->path,
-                       units_size(drive->size_bytes).s, units_size(needed_mib << 20).s);
+                       units_exact_size(drive->size_bytes).s, units_exact_size(needed_mib << 20).s);
     return 0;
 }
 
