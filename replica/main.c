@@ -18,6 +18,7 @@
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/log/log.h"
+#include "base/process/shell.h"
 #include "base/util/thread.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -350,10 +351,10 @@ static void note_lost_state(struct daemon *d, const char *evidence)
 {
     snprintf(
         d->lost, sizeof d->lost,
-        "state lost, does not vote: %s. Add an empty disk with `qbd disk add DRIVE`, and run `qbd "
-        "rebuild %s`. If a volume needs this disk's data, first copy the volume out with "
-        "`qbd-replica export`",
-        evidence, d->arguments->name);
+        "state lost, does not vote: %s. Add an empty disk with `qbd disk add DRIVE`, and run "
+        "`%.80s`. "
+        "If a volume needs this disk's data, first copy the volume out with `qbd-replica export`",
+        evidence, shell_command("qbd rebuild %s", d->arguments->name).s);
     log_error("%s", d->lost);
 }
 

@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/io/error.h"
+#include "base/process/shell.h"
 #include "base/rpc/plain.h"
 #include "base/rpc/principal.h"
 #include "base/rpc/refusal.h"
@@ -51,8 +52,9 @@ static void fail_for_identity(struct dialer *d, const struct msg *hello)
         book_find(d->self->book, &d->identity, &expected))
         snprintf(why, sizeof why,
                  "another disk answers at its address (identity %s); if the disk was replaced, run "
-                 "qbd rebuild %s",
-                 uuid_format(&hello->u.hello.identity, found), expected.name);
+                 "%.80s",
+                 uuid_format(&hello->u.hello.identity, found),
+                 shell_command("qbd rebuild %s", expected.name).s);
 
     bool is_unknown_disk = hello->u.hello.role == ROLE_REPLICA &&
                            !book_find(d->self->book, &hello->u.hello.identity, &(struct node){0});

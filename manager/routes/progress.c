@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* An operator's move of one volume, and the progress of all moves away from a disk. */
+#include "base/process/shell.h"
 #include "manager/control/evidence.h"
 #include "manager/routes/routes.h"
 
@@ -415,8 +416,9 @@ static void start_move(struct operation *op)
         json_array_append_new(
             warnings,
             json_sprintf("locality is now off for this volume, because it would move the replica "
-                         "back to %s; `qbd volume set %s locality on` allows that again",
-                         from->node.host, managed_name(v)));
+                         "back to %s; `%s` allows that again",
+                         from->node.host,
+                         shell_command("qbd volume set %s locality on", managed_name(v)).s));
     json_object_set_new(reply, "warnings", warnings);
     api_reply_when_durable(rq, 202, reply);
 }

@@ -5,6 +5,7 @@
 #include <arpa/inet.h>
 #include <stdio.h>
 
+#include "base/process/shell.h"
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "base/proto/nbd.h"
@@ -96,11 +97,12 @@ void access_deny(const char *volume, const struct export_client *c, struct expor
         return;
     }
 
-    export_answer_code(
-        ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
-        "not admitted; run `qbd volume allow %s %s` if that volume exists; access is "
-        "denied for %.80s",
-        *volume ? volume : "VOLUME", access_element_of(&c->who).text, describe(c, text));
+    export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
+                       "not admitted; run `%s` if that volume exists; access is denied for %.80s",
+                       shell_command("qbd volume allow %s %s", *volume ? volume : "VOLUME",
+                                     access_element_of(&c->who).text)
+                           .s,
+                       describe(c, text));
 }
 
 /* A writer of an exclusive volume needs a valid token, and must be the host that owns that
@@ -133,9 +135,10 @@ static void check_writer(const struct label *l, const struct export_client *c,
     else if (!label_is(l, IS_RESTORING) && !list_admits(l, &c->who, p) &&
              principal_list_limits_storage(p->book, label_clients(l)))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
-                           "not admitted; run `qbd volume allow %s %s`; writing is denied for "
-                           "%.80s, which is not in the volume's list of clients",
-                           l->name, c->who.host, describe(c, text));
+                           "not admitted; run `%s`; writing is denied for %.80s, which is not in "
+                           "the volume's list of clients",
+                           shell_command("qbd volume allow %s %s", l->name, c->who.host).s,
+                           describe(c, text));
 }
 
 /*

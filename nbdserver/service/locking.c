@@ -6,6 +6,7 @@
  */
 #include <arpa/inet.h>
 
+#include "base/process/shell.h"
 #include "base/proto/permit.h"
 #include "base/uring/name_cache.h"
 #include "base/util/mark.h"
@@ -163,9 +164,10 @@ void locking_check_bar(const struct served_volume *sv, const struct export_clien
         return;
 
     MARK("lock: a barred writer is refused");
-    export_answer_set(ret, EXPORT_FORBIDDEN,
-                      "fenced; stop its old users, and run `qbd volume allow %s %s`, or use %s+ro",
-                      label->name, identify(sv->service, c).text, label->name);
+    export_answer_set(
+        ret, EXPORT_FORBIDDEN, "fenced; stop its old users, and run `%s`, or use %s+ro",
+        shell_command("qbd volume allow %s %s", label->name, identify(sv->service, c).text).s,
+        label->name);
 }
 
 static bool may_end_soon(const struct admission *a)
@@ -188,9 +190,8 @@ static bool admit_beside_lock(struct admission *a, const struct writer *owner,
     if (waits || (c->asked.single && !c->only_asks)) {
         MARK_IF(!waits, "lock: a second writer is refused");
         export_answer_set(ret, waits ? EXPORT_WAIT : EXPORT_FORBIDDEN,
-                          "%s has the writer's lock; if it is dead, run `qbd detach %s --force`; "
-                          "to read, use %s+ro",
-                          owner->name, volume, volume);
+                          "%s has the writer's lock; if it is dead, run `%s`; to read, use %s+ro",
+                          owner->name, shell_command("qbd detach %s --force", volume).s, volume);
         return false;
     }
 
@@ -198,8 +199,8 @@ static bool admit_beside_lock(struct admission *a, const struct writer *owner,
     if (!c->only_asks)
         nbd_client_log(c, LOG_WARNING,
                        " may only read %s, because %s has the writer's lock; if that machine is "
-                       "dead, run `qbd detach %s --force`",
-                       volume, owner->name, volume);
+                       "dead, run `%s`",
+                       volume, owner->name, shell_command("qbd detach %s --force", volume).s);
     c->read_only = c->asked.read_only = true;
     return true;
 }

@@ -5,6 +5,7 @@
  *
  * Invariant: a write with a claim gets its ops only while the committed label lets it write.
  */
+#include "base/process/shell.h"
 #include "base/util/mark.h"
 #include "nbdserver/volume/control_internal.h"
 
@@ -44,8 +45,9 @@ static void refuse(struct volume *v, struct export_request *r, const struct writ
 
     v->write_gate.refused = *claim;
     log_warning("volume %s: the writes of %s are refused, because it is barred, or another machine "
-                "has had the writer's lock while it was connected; see qbd volume show %s",
-                v->env.name, claim->writer.name, v->env.name);
+                "has had the writer's lock while it was connected; see %s",
+                v->env.name, claim->writer.name,
+                shell_command("qbd volume show %s", v->env.name).s);
 }
 
 void write_gate_submit(struct volume *v, struct export_request *r)

@@ -16,6 +16,7 @@
 
 #include <stdio.h>
 
+#include "base/process/shell.h"
 #include "base/util/mark.h"
 #include "base/util/uuid.h"
 #include "replica/group/group.h"
@@ -176,8 +177,9 @@ static void advise(const struct replica_group *g, const struct divergence_record
              "Acknowledged writes may be missing on each side. Decide which side to keep "
              "(docs/guide/recovery.md#choose-between-diverged-replicas). To discard the data of "
              "%s, " DO_MOVE_REPLICA ". To keep its data instead, stop the front ends "
-             "and the other replicas, and run `qbd recover --volume %s --from %s`.",
-             name, label->name, name, label->name, name);
+             "and the other replicas, and run `%.256s`.",
+             name, label->name, name,
+             shell_command("qbd recover --volume %s --from %s", label->name, name).s);
 }
 
 static void log_record(const struct replica_group *g, const struct divergence_record *d)

@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 
+#include "base/process/shell.h"
 #include "base/proto/stamp.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
@@ -209,13 +210,13 @@ void proof_report(const struct replica *r, json_t *problems)
     if (n == 0)
         return;
 
-    char advice[512];
+    char advice[1024];
     snprintf(
         advice, sizeof advice,
         "Start the other disks of its volumes, with this version of qbd. If one is lost for "
-        "good, and this disk was not copied or has not run since the copy, run `qbd disk adopt "
-        "--trust-copy %s` on its host. With an older copy, that loses acknowledged writes.",
-        r->drive.directory);
+        "good, and this disk was not copied or has not run since the copy, run `%.768s` on its "
+        "host. With an older copy, that loses acknowledged writes.",
+        shell_command("qbd disk adopt --trust-copy %s", r->drive.directory).s);
     problem_add(problems, "disk_copied", advice,
                 "its files were copied or restored, or their owner, mode or label was changed, so "
                 "its replicas do not vote until other disks have confirmed that they are current; "

@@ -9,7 +9,7 @@ function(lint name)
   set_tests_properties(lint/${name} PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
 endfunction()
 
-foreach(name advice errors exemptions failure_table format guide_sections javascript
+foreach(name advice commands errors exemptions failure_table format guide_sections javascript
     javascript_types line_length links names nbd_rules old_files page_routes perl python
     python_format python_types remedies shell units workflows)
   lint(${name} ${CMAKE_SOURCE_DIR})

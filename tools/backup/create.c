@@ -91,8 +91,8 @@ static int find_volume(struct creation *c, struct why *why)
     uuid_format(book_cluster(c->cluster->book), c->m->cluster);
 
     if (!parse_is_valid_name(c->m->volume_id))
-        return why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name,
-                       c->cluster->option);
+        return why_set(why, "there is no volume %s; %s lists the volumes", name,
+                       cluster_command(c->cluster, "qbd volume list").s);
     if (c->rq->volume_id && c->rq->volume_id != strtoull(c->m->volume_id, NULL, 10))
         return why_set(
             why, "another volume has got the name %s since the backup was ordered; order it again",
@@ -283,8 +283,8 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
     if (memcmp(u.host, c->own.host, sizeof u.host) != 0 && !is_of_earlier_run(c, u)) {
         warn(c,
              "a backup on another host has taken a snapshot; if that backup no longer runs, free "
-             "the space with qbd snapshot delete %s@%s%s",
-             c->m->volume, name, c->cluster->option);
+             "the space with %s",
+             cluster_command(c->cluster, "qbd snapshot delete %s@%s", c->m->volume, name).s);
         return 0;
     }
 

@@ -16,6 +16,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/proto/client_list.h"
 #include "base/proto/draft.h"
 #include "base/proto/erasure.h"
@@ -232,8 +233,9 @@ static json_t *list_differences(const struct restore_request *rq, json_t *volume
     if ((all & LIKE_CLASS) && !json_text_is(volume, "class", m->disk_class))
         json_array_append_new(
             texts, json_sprintf("too few hosts had a disk of the class %s, so %s has the default "
-                                "class; qbd volume set %s class CLASS changes that",
-                                m->disk_class, rq->name, rq->name));
+                                "class; %s changes that",
+                                m->disk_class, rq->name,
+                                shell_command("qbd volume set %s class CLASS", rq->name).s));
     return texts;
 }
 
@@ -247,10 +249,9 @@ static int open_draft(struct restore *r, bool warns, struct why *why)
                 json_string_value(json_array_get(differences, i)));
 
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
-        return why_append(
-            why,
-            "an earlier restore to %s has left that volume, and qbd volume delete %s%s deletes it",
-            r->rq->name, r->draft.volume, r->cluster->option);
+        return why_append(why, "an earlier restore to %s has left that volume, and %s deletes it",
+                          r->rq->name,
+                          cluster_command(r->cluster, "qbd volume delete %s", r->draft.volume).s);
 
     /* The status 201 means that this request has created the volume. */
     r->copy.is_blank = r->cluster->api.status == 201;
@@ -409,8 +410,8 @@ static int reserve_or_give_up(struct restore *r, struct why *why)
         return 0;
     if (r->copy.is_blank && delete_draft(r) == 0)
         return why_append(why, "nothing was restored");
-    return why_append(why, "qbd volume delete %s%s deletes the incomplete volume", r->draft.volume,
-                      r->cluster->option);
+    return why_append(why, "%s deletes the incomplete volume",
+                      cluster_command(r->cluster, "qbd volume delete %s", r->draft.volume).s);
 }
 
 static int fill_draft(struct restore *r, struct why *why)
@@ -447,13 +448,12 @@ static int fill_draft(struct restore *r, struct why *why)
     if (r->may_be_renamed)
         return why_append(why,
                           "all data was written to the volume with the id %s; if it still has the "
-                          "name %s, repeat the command, or rename it with qbd volume rename%s",
-                          r->draft.volume_id, r->draft.volume, r->cluster->option);
-    return why_append(why,
-                      "the restore is incomplete; repeat %s to continue, or run qbd "
-                      "volume delete %s%s",
-                      r->run[0] ? "the job" : "it on this host", r->draft.volume,
-                      r->cluster->option);
+                          "name %s, repeat the command, or rename it with %s",
+                          r->draft.volume_id, r->draft.volume,
+                          cluster_command(r->cluster, "qbd volume rename").s);
+    return why_append(why, "the restore is incomplete; repeat %s to continue, or run %s",
+                      r->run[0] ? "the job" : "it on this host",
+                      cluster_command(r->cluster, "qbd volume delete %s", r->draft.volume).s);
 }
 
 /* ---- jobs of the manager ---- */
@@ -505,8 +505,8 @@ static int take_over(struct restore *r, struct why *why)
     json_t *body = json_pack("{s:b, s:b, s:b}", "shared", true, "restore", true, "force", true);
     json_auto_t *reply = restore_call(r, "POST", "/attachment", body, why);
     if (!reply)
-        return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
-                          r->draft.volume, r->cluster->option);
+        return why_append(why, "repeat the job to continue, or run %s",
+                          cluster_command(r->cluster, "qbd volume delete %s", r->draft.volume).s);
 
     return draft_has_name(json_text_or(reply, "name", "")) ? fill_draft(r, why)
                                                            : confirm_finished(r, reply, why);

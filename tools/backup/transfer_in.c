@@ -268,8 +268,8 @@ static void clean_up(struct restore *r, struct why *why)
     else if (delete_draft(r, &ignored) == 0)
         why_append(why, "no volume was created");
     else
-        why_append(why, "repeat the import on this host, or run qbd volume delete %s%s",
-                   r->draft.volume, r->cluster->option);
+        why_append(why, "repeat the import on this host, or run %s",
+                   cluster_command(r->cluster, "qbd volume delete %s", r->draft.volume).s);
     json_decref(r->volume);
     r->volume = NULL;
 }

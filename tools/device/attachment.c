@@ -421,8 +421,8 @@ static int resolve(struct cluster_handle *c, const char *name, struct attachment
 
     bool exists = take_number(json_array_get(list, 0), "id", 10, &key->id);
     if (!exists)
-        return why_set(why, "the cluster has no volume %.*s; see qbd volume list%s", len, name,
-                       c->option);
+        return why_set(why, "the cluster has no volume %.*s; see %s", len, name,
+                       cluster_command(c, "qbd volume list").s);
     return name[len] ? resolve_snapshot(c, key, name + len + 1, why) : 0;
 }
 
@@ -676,8 +676,8 @@ int attachment_close_socket(const struct cluster_handle *c, struct attachment *a
 
     if (attachment_sync(&f, a, &state, why) == 0 || state.is_down)
         return 0;
-    return why_append(why, "the socket of %s may still be open, so run qbd detach %s%s again",
-                      a->volume, a->volume, c->option);
+    return why_append(why, "the socket of %s may still be open, so run %s again", a->volume,
+                      cluster_command(c, "qbd detach %s", a->volume).s);
 }
 
 /* ---- the manager ---- */
@@ -725,9 +725,8 @@ static void end_shared_token(struct cluster_handle *c, const struct attachment *
     c->api.wait_ms = BRIEF_MS;
     if (end_token(c, a, &why) < 0)
         fprintf(stderr,
-                "qbd: %s is detached, but the cluster may still list this host: %s. Run qbd detach "
-                "%s%s later\n",
-                a->volume, why.text, a->volume, c->option);
+                "qbd: %s is detached, but the cluster may still list this host: %s. Run %s later\n",
+                a->volume, why.text, cluster_command(c, "qbd detach %s", a->volume).s);
     c->api = saved;
 }
 
@@ -740,10 +739,9 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
 
     /* The CSI controller ends the token of a staged volume, and a snapshot has no token. */
     if (!a->shared && !a->staged_at[0] && end_token(c, a, &cause) < 0)
-        return why_set(why,
-                       "%s is detached here, but may still be exclusive to this host: %s. Run "
-                       "qbd detach %s%s later",
-                       a->volume, cause.text, a->volume, c->option);
+        return why_set(
+            why, "%s is detached here, but may still be exclusive to this host: %s. Run %s later",
+            a->volume, cause.text, cluster_command(c, "qbd detach %s", a->volume).s);
     if (a->shared && !a->staged_at[0] && uuid_is_zero(&a->snapshot))
         end_shared_token(c, a);
 

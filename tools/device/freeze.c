@@ -18,9 +18,9 @@
 #include <unistd.h>
 
 #include "base/input/mount_table.h"
+#include "base/process/shell.h"
 #include "base/util/must.h"
 #include "tools/device/disk_user.h"
-#include "tools/lib/common/outcome.h"
 
 #define LOCK_POLL_MS 5u
 
@@ -186,8 +186,8 @@ static int await_thawed(struct frozen_fs *fs, struct why *why)
     if (error == ETIMEDOUT || error == EINVAL)
         return why_set(why, "%s was thawed before the manager answered", fs->path);
     if (error)
-        return why_set(why, "cannot thaw %s (%s); run fsfreeze --unfreeze %s", fs->path,
-                       strerror(error), shell_word(fs->path).s);
+        return why_set(why, "cannot thaw %s (%s); run %s", fs->path, strerror(error),
+                       shell_command("fsfreeze --unfreeze %s", fs->path).s);
     return 0;
 }
 

@@ -18,6 +18,7 @@
 #include <unistd.h>
 
 #include "base/input/secret.h"
+#include "base/process/shell.h"
 #include "base/util/bits.h"
 #include "base/util/file.h"
 #include "base/util/must.h"
@@ -169,8 +170,8 @@ static enum luks_result require_header(const struct luks_request *r, bool read_o
     errno = EIO; /* A short read sets none. */
     int fd = open(attachment_device(a).s, (may_format ? O_RDWR : O_RDONLY) | O_EXCL | O_CLOEXEC);
     if (fd < 0 || pread(fd, first, sizeof first, 0) != sizeof first) {
-        why_set(why, "cannot read the LUKS header of %s: %s; see qbd status and lsblk %s",
-                a->volume, strerror(errno), attachment_device(a).s);
+        why_set(why, "cannot read the LUKS header of %s: %s; see qbd status and %s", a->volume,
+                strerror(errno), shell_command("lsblk %s", attachment_device(a).s).s);
         result = LUKS_FAILED;
     } else if (memcmp(first, LUKS_MAGIC, strlen(LUKS_MAGIC)) == 0) {
         result = LUKS_OPEN;

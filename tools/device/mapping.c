@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/process/shell.h"
 #include "base/util/file.h"
 #include "tools/lib/common/program.h"
 
@@ -103,6 +104,6 @@ int mapping_close(uint32_t index, bool deferred, struct why *why)
     const char *argv[] = {"dmsetup", "remove", deferred ? "--deferred" : "--retry", m.name, NULL};
     if (program_run(argv, &cause) == 0 || !mapping_find(index, NULL))
         return 0;
-    return why_set(why, "cannot close " MAPPING_DIR "%s (see lsblk %s): %.150s", m.name, m.device.s,
-                   cause.text);
+    return why_set(why, "cannot close " MAPPING_DIR "%s (see %s): %.150s", m.name,
+                   shell_command("lsblk %s", m.device.s).s, cause.text);
 }

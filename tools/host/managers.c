@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/daemon/host_address.h"
+#include "base/process/shell.h"
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
@@ -354,13 +355,16 @@ static void print_next_steps(const struct host *h, const struct pki_digest *key)
     book_find_name(book, name, &manager);
     book_free(book);
 
-    printf("%s runs a manager. Now run this command as root on every other host:\n\n"
-           "  qbd cluster reconnect %s --manager-key %s\n\n"
-           "Then copy %s/tls/ca-cert.pem to each NBD client that has not joined, and follow qbd "
-           "status.\nA site that mirrors this cluster needs qbd site add with a new token.\n"
-           "The tokens of the lost hosts are revoked. qbd events names the users, hosts "
-           "and clients that they have admitted.\n",
-           h->name, manager.client_address, pki_digest_text(key, text), h->dir);
+    printf("%s runs a manager. Now run this command as root on every other host:\n\n  %s\n\nThen "
+           "copy %s/tls/ca-cert.pem to each NBD client that has not joined, and follow qbd "
+           "status.\nA site that mirrors this cluster needs qbd site add with a new token.\nThe "
+           "tokens of the lost hosts are revoked. qbd events names the users, hosts and clients "
+           "that they have admitted.\n",
+           h->name,
+           shell_command("qbd cluster reconnect %s --manager-key %s", manager.client_address,
+                         pki_digest_text(key, text))
+               .s,
+           h->dir);
 }
 
 int managers_recover(struct host *h, struct new_disks *disks, bool confirmed, struct why *why)

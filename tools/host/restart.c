@@ -4,6 +4,7 @@
 
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "tools/device/device_service.h"
@@ -115,8 +116,8 @@ static int give_up(struct restart *r, struct why *why)
      * caused that, so the other hosts must not wait for it. */
     if (r->was_in_service && end_maintenance(h, &cause) == 0)
         return -1;
-    return why_append(why, "%s stays under maintenance until you run qbd host maintenance %s off",
-                      h->name, h->name);
+    return why_append(why, "%s stays under maintenance until you run %s", h->name,
+                      shell_command("qbd host maintenance %s off", h->name).s);
 }
 
 /* ---- disks that are down ---- */
@@ -138,10 +139,8 @@ static bool has_failed(const struct host *h, const char *disk)
  * advice for the case that its drive is at fault after all. Returns -1. */
 static int advise_on_stopped_disk(const struct host *h, struct why *why)
 {
-    return why_append(why,
-                      "if its drive has died, run qbd host maintenance %s off, and then this "
-                      "command again",
-                      h->name);
+    return why_append(why, "if its drive has died, run %s, and then this command again",
+                      shell_command("qbd host maintenance %s off", h->name).s);
 }
 
 /* A disk that has worked must start again, or else the command fails. The replica of a failed drive

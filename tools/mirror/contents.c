@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Changes the local volumes without new data: it resizes them, undoes an unfinished round, deletes
  * snapshots, and keeps the contents that the other site lacks. */
+#include "base/process/shell.h"
 #include "base/util/units.h"
 #include "tools/mirror/run_internal.h"
 
@@ -57,9 +58,9 @@ static int await_rollback(struct run *r, struct run_volume *v, struct why *why)
         /* The rollback has failed. Only a lack of space is worth another attempt. */
         if (!json_count(now, "need_bytes"))
             return why_set(why,
-                           "volume %s cannot be rolled back to its last round; see `qbd volume "
-                           "show %s`, and clone an older snapshot if that one is damaged",
-                           v->name, v->name);
+                           "volume %s cannot be rolled back to its last round; see `%s`, and clone "
+                           "an older snapshot if that one is damaged",
+                           v->name, shell_command("qbd volume show %s", v->name).s);
         why_set(why,
                 "the disks lack room for %s that an unfinished round has trimmed in volume %s; "
                 "add a disk, or delete snapshots or volumes, and try again",

@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/process/shell.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
@@ -288,8 +289,9 @@ static int find_needed(struct gc *gc, struct why *why)
         if (is_unknown)
             return why_set(why,
                            "it is unknown which objects the backup %s needs, because %s; repair "
-                           "that backup, or delete it with qbd backup prune TARGET %s",
-                           HEX(b->id).s, b->damage, HEX(b->id).s);
+                           "that backup, or delete it with %s",
+                           HEX(b->id).s, b->damage,
+                           shell_command("qbd backup prune TARGET %s", HEX(b->id).s).s);
     }
     return 0;
 }

@@ -9,6 +9,7 @@
  * Each request names a token or a UID, so a late or repeated one cannot affect a successor. No step
  * uses the name of the node's qbd host, which its kubelet could forge. */
 #include "base/log/log.h"
+#include "base/process/shell.h"
 #include "tools/csi/controller/failover_internal.h"
 
 #define for_each_pod(p, g, number)                                          \
@@ -91,9 +92,8 @@ static int require_majority_elsewhere(struct groups *g, const struct group_volum
         return -1;
     if (v->attachment && !controller_has_majority_without(volume.json, volume.attached_to))
         return grpc_fail(g->call, GRPC_UNAVAILABLE,
-                         "volume %s has no majority of its replicas on other hosts; see `qbd "
-                         "volume show %s`",
-                         volume.name, volume.name);
+                         "volume %s has no majority of its replicas on other hosts; see `%s`",
+                         volume.name, shell_command("qbd volume show %s", volume.name).s);
     return 0;
 }
 

@@ -10,6 +10,7 @@
  * also waits for the changes of abandoned calls, and the client list is read again after it. */
 #include "base/proto/client_list.h"
 #include "base/log/log.h"
+#include "base/process/shell.h"
 #include "base/util/parse.h"
 #include "tools/csi/controller/controller.h"
 #include "tools/csi/controller/share.h"
@@ -156,8 +157,8 @@ static int check_conflicts(struct grpc_call *call, const struct volume_info *v, 
     if (shared && kind_of_list(v) == LIST_FOREIGN)
         return grpc_fail(call, GRPC_FAILED_PRECONDITION,
                          "volume %s has a client list, but the list of a shared volume must name "
-                         "its nodes; run `qbd volume set %s clients \"\"`",
-                         v->name, v->name);
+                         "its nodes; run `%s`",
+                         v->name, shell_command("qbd volume set %s clients \"\"", v->name).s);
     return 0;
 }
 

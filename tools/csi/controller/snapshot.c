@@ -6,6 +6,7 @@
 #include "base/proto/table.h"
 #include "base/log/log.h"
 #include "base/api/snapshot_kind.h"
+#include "base/process/shell.h"
 #include "base/util/parse.h"
 #include "tools/csi/controller/controller.h"
 
@@ -83,8 +84,8 @@ static struct answer take_snapshot(struct grpc_call *call, const struct volume_i
      */
     if (*answer_text(v->json, "job"))
         grpc_fail(call, GRPC_UNAVAILABLE,
-                  "volume %s gets no snapshot until its %s has finished; see `qbd volume show %s`",
-                  v->name, answer_text(v->json, "job"), v->name);
+                  "volume %s gets no snapshot until its %s has finished; see `%s`", v->name,
+                  answer_text(v->json, "job"), shell_command("qbd volume show %s", v->name).s);
     else
         grpc_fail(call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(call));
     return a;

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/log/log.h"
+#include "base/process/shell.h"
 #include "tools/device/luks.h"
 #include "tools/csi/node/filesystem.h"
 #include "tools/csi/node/format.h"
@@ -146,8 +147,8 @@ static int require_device(struct node_volume *v, const struct attachment *wanted
     const struct attachment *a = &v->attachment;
     if (v->is_attached && !v->is_staged)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
-                         "it was attached by hand on this node; run qbd detach %s there",
-                         a->volume);
+                         "it was attached by hand on this node; run %s there",
+                         shell_command("qbd detach %s", a->volume).s);
 
     /* A fenced device never gets a new token, because its cache may be outdated. It is replaced. */
     if (v->is_staged && !device_is_usable(v->devices, a) && take_down(v) < 0)

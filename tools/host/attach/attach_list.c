@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "base/api/attachment_id.h"
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "tools/host/devices/device.h"
 #include "tools/device/disk_user.h"
@@ -196,8 +197,8 @@ int attach_list(const struct cluster_handle *c, const struct host_frontend *f, b
             fprintf(stderr, "qbd attach: %s\n", error);
         last_error = error;
         if (swap)
-            fprintf(stderr, "qbd attach: swap on %s can freeze this host; run swapoff %s\n",
-                    json_text_or(row, "volume", ""), swap);
+            fprintf(stderr, "qbd attach: swap on %s can freeze this host; run %s\n",
+                    json_text_or(row, "volume", ""), shell_command("swapoff %s", swap).s);
 
         if (!as_json)
             explain_state(row);

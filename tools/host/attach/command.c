@@ -2,6 +2,7 @@
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
  * device and connects it (see tools/device/). */
 #include "base/input/secret.h"
+#include "base/process/shell.h"
 #include "tools/lib/admin/client_nbd.h"
 #include "tools/lib/common/distro.h"
 #include "tools/lib/common/program.h"
@@ -397,8 +398,9 @@ static int check_token(struct attach_command *c, struct why *why)
         if (clock_now_ms() > until_ms)
             return why_set(why,
                            "this host was fenced from %s, and its old attachment is still in use; "
-                           "unmount it or stop its user, and run qbd detach --force %s%s first",
-                           a->volume, a->volume, c->cluster.option);
+                           "unmount it or stop its user, and run %s first",
+                           a->volume,
+                           cluster_command(&c->cluster, "qbd detach --force %s", a->volume).s);
     }
 
     *a = (struct attachment){.id = a->id,
@@ -442,9 +444,9 @@ static int check_tag(struct attach_command *c, struct why *why)
     const struct attachment *a = &c->attachment;
     if (strcmp(a->tag, c->arguments.tag) == 0 || check_record(c)->token == TOKEN_ENDED)
         return 0;
-    return why_set(why, "%s has attached %s on this host; stop that use, and run qbd detach %s%s",
-                   a->tag[0] ? a->tag : "a command without --tag", a->volume, a->volume,
-                   c->cluster.option);
+    return why_set(why, "%s has attached %s on this host; stop that use, and run %s",
+                   a->tag[0] ? a->tag : "a command without --tag", a->volume,
+                   cluster_command(&c->cluster, "qbd detach %s", a->volume).s);
 }
 
 /*
@@ -617,9 +619,9 @@ static int prepare(struct attach_command *c, struct why *why)
     if (c->arguments.key_file && check_encryption_programs(why) < 0)
         return -1;
 
-    outcome_if_interrupted(
-        "%s may be attached to this host. Run the same command again, or run qbd detach %s",
-        c->arguments.volume, c->arguments.volume);
+    outcome_if_interrupted("%s may be attached to this host. Run the same command again, or run %s",
+                           c->arguments.volume,
+                           shell_command("qbd detach %s", c->arguments.volume).s);
 
     /* The record is checked before the lock is taken. The units of a host that boots without its
      * cluster must not wait for each other's checks. */

@@ -4,6 +4,7 @@
 #include "tools/host/attach/detach.h"
 
 #include "base/process/child.h"
+#include "base/process/shell.h"
 #include "tools/host/devices/device.h"
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
@@ -117,13 +118,12 @@ static pid_t start_reminder(const struct cluster_handle *c, uint32_t index, cons
 
     sleep(SILENCE_S);
     fprintf(stderr,
-            "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
-            "detach --force %s\n",
+            "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with %s\n",
             device,
             device_service_flags(c, index) & DEVICE_KEPT
                 ? "check qbd attach --list and qbd status"
                 : "run qbd attach again to reconnect the device",
-            device);
+            shell_command("qbd detach --force %s", device).s);
     _exit(0);
 }
 
@@ -142,14 +142,16 @@ static int explain_use(const char *device, const char *otherwise, struct why *wh
     char user[PATH_MAX];
     uint32_t index;
     if (nbd_device_parse(device, &index, why) == 0 && disk_swap_find(index, user))
-        return refuse_in_use(why, "%s is in use as swap; run swapoff %s first", device, user);
+        return refuse_in_use(why, "%s is in use as swap; run %s first", device,
+                             shell_command("swapoff %s", user).s);
     if (disk_stacked_find(device, user))
         return refuse_in_use(
             why,
             "%s is in use by %s; unmount and remove that device first, with losetup -d, "
             "vgchange -an or mdadm --stop",
             device, user);
-    return refuse_in_use(why, "%s is in use: %s (see lsblk %s)", device, otherwise, device);
+    return refuse_in_use(why, "%s is in use: %s (see %s)", device, otherwise,
+                         shell_command("lsblk %s", device).s);
 }
 
 static int flush(int fd, uint32_t index, const char *device, struct why *why)
@@ -256,8 +258,8 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
     if (nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 && rc != -EINVAL)
         return why_set(why,
                        "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
-                       "the program that uses it (see lsblk %s)",
-                       device, strerror(-rc), device);
+                       "the program that uses it (see %s)",
+                       device, strerror(-rc), shell_command("lsblk %s", device).s);
     if (!keeps_mapping && mapping_close(index, true, why) < 0)
         return -1;
 
@@ -268,8 +270,8 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
     if (nbd_device_is_attached(index))
         fprintf(stderr,
                 "qbd detach: programs that still use %s now get I/O errors; it can be attached "
-                "again after they close it (see lsblk %s)\n",
-                device, device);
+                "again after they close it (see %s)\n",
+                device, shell_command("lsblk %s", device).s);
     return 0;
 }
 
@@ -283,8 +285,8 @@ static void warn_of_next_boot(const char *volume)
     if (access(link, F_OK) == 0)
         fprintf(stderr,
                 "qbd detach: this host will attach %s again at the next boot. To prevent that, run "
-                "systemctl disable qbd-attach@%s and remove its file system from /etc/fstab\n",
-                volume, volume);
+                "%s and remove its file system from /etc/fstab\n",
+                volume, shell_command("systemctl disable qbd-attach@%s", volume).s);
 }
 
 static int disconnect(const struct cluster_handle *c, uint32_t index, bool force,
@@ -304,8 +306,9 @@ static bool print_ended_lock(const char *volume, json_t *reply)
     const char *client = json_text_or(reply, "barred_client", NULL);
     if (client)
         printf("ended the writer's lock of %s on %s. That machine cannot write until you have "
-               "stopped its old users of the volume, and run: qbd volume allow %s %s\n",
-               json_text(reply, "host"), volume, volume, client);
+               "stopped its old users of the volume, and run: %s\n",
+               json_text(reply, "host"), volume,
+               shell_command("qbd volume allow %s %s", volume, client).s);
     return client;
 }
 
@@ -453,8 +456,9 @@ static int end_stock_devices(const struct cluster_handle *c, const struct attach
             if (clock_now_ms() > until_ms)
                 return refuse_in_use(why,
                                      "%s is in use: %s is connected to its socket; unmount it and "
-                                     "run nbd-client -d %s first, or use --force",
-                                     attachment->volume, path.s, path.s);
+                                     "run %s first, or use --force",
+                                     attachment->volume, path.s,
+                                     shell_command("nbd-client -d %s", path.s).s);
     }
     return 0;
 }
@@ -562,10 +566,10 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
                           : attachment_of_device(c, a->index, &attachment, why);
     struct attachment stock;
     if (!a->volume && !found && !a->force && stock_load(c, a->index, &stock))
-        return why_set(
-            why,
-            "nbd-client has connected %s; unmount it, and run nbd-client -d %s and qbd detach %s",
-            attachment_device(&stock).s, attachment_device(&stock).s, stock.volume);
+        return why_set(why, "nbd-client has connected %s; unmount it, and run %s and %s",
+                       attachment_device(&stock).s,
+                       shell_command("nbd-client -d %s", attachment_device(&stock).s).s,
+                       shell_command("qbd detach %s", stock.volume).s);
     if (!a->volume && (!found || (found < 0 && a->force)))
         return detach_unknown_device(c, a, why);
 

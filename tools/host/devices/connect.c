@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/daemon/daemon.h"
+#include "base/process/shell.h"
 #include "base/proto/nbd.h"
 #include "tools/device/driver/scheduler.h"
 #include "tools/device/link.h"
@@ -32,7 +33,8 @@ static int first_connection(struct worker *w, struct nbd_export *ret, struct why
         if (fd >= 0)
             return fd;
         if (w->is_fenced)
-            return why_set(why, "%.300s (qbd detach %s)", w->refusal.text, volume);
+            return why_set(why, "%.300s (%s)", w->refusal.text,
+                           shell_command("qbd detach %s", volume).s);
 
         if (clock_now_ms() < until_ms)
             continue;
@@ -144,8 +146,8 @@ static int check_device(struct worker *w, struct why *why)
     if (nbd_driver_is_disabled(&w->driver, w->setup.index))
         return why_set(why,
                        "%s was detached by force and is still open; unmount it or stop the program "
-                       "that uses it first (see lsblk %s)",
-                       w->device, w->device);
+                       "that uses it first (see %s)",
+                       w->device, shell_command("lsblk %s", w->device).s);
     return 0;
 }
 

@@ -21,6 +21,7 @@
 #include <unistd.h>
 
 #include "base/daemon/daemon.h"
+#include "base/process/shell.h"
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
 
@@ -79,8 +80,8 @@ int device_disable(const struct host_frontend *f, const struct attachment *a, st
     nbd_driver_close(&driver);
     if (rc >= 0 || rc == -EINVAL)
         return 0;
-    return why_set(why, "cannot disconnect %s: %s; run qbd detach --force %s",
-                   attachment_device(a).s, strerror(-rc), attachment_device(a).s);
+    return why_set(why, "cannot disconnect %s: %s; run %s", attachment_device(a).s, strerror(-rc),
+                   shell_command("qbd detach --force %s", attachment_device(a).s).s);
 }
 
 void device_tell_console(const struct attachment *a, const char *text)
@@ -102,8 +103,8 @@ static void publish_swap(struct worker *w)
     char path[PATH_MAX];
     bool has_swap = disk_swap_find(w->setup.index, path);
     if (has_swap && !w->has_swap)
-        log_error("this host swaps to volume %s, which can freeze it; run swapoff %s",
-                  w->attachment->volume, path);
+        log_error("this host swaps to volume %s, which can freeze it; run %s",
+                  w->attachment->volume, shell_command("swapoff %s", path).s);
     w->has_swap = has_swap;
 
     device_flag_set(w->dir, w->setup.index, DEVICE_SWAP, has_swap);

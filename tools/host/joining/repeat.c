@@ -2,6 +2,7 @@
 /* See repeat.h. */
 #include "tools/host/joining/repeat.h"
 
+#include "base/process/shell.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/units.h"
@@ -23,8 +24,9 @@ static int check_rack(const struct host *h, const char *wanted, struct why *why)
     const char *rack = json_count(known, "disks") > 0 ? json_text(known, "rack") : h->rack;
     if (strcmp(rack, wanted) == 0)
         return 0;
-    return why_set(why, "%s is in %s%s; leave out --rack, or run qbd host rack %s %s", h->name,
-                   *rack ? "the rack " : "no rack", rack, h->name, wanted);
+    return why_set(why, "%s is in %s%s; leave out --rack, or run %s", h->name,
+                   *rack ? "the rack " : "no rack", rack,
+                   shell_command("qbd host rack %s %s", h->name, wanted).s);
 }
 
 int repeat_check_host(const struct host *h, const struct host *wanted, struct why *why)
@@ -64,10 +66,9 @@ static int check_class(const struct host *h, const struct node_config *c, const 
     const char *present = json_text_or(known, "class", c->disk_class);
     if (strcmp(present, wanted) == 0)
         return 0;
-    return why_set(why,
-                   "the disk %s exists with the class %s; leave out --class, or run qbd disk set "
-                   "%s class %s",
-                   c->node.name, *present ? present : "of its drive", c->node.name, wanted);
+    return why_set(why, "the disk %s exists with the class %s; leave out --class, or run %s",
+                   c->node.name, *present ? present : "of its drive",
+                   shell_command("qbd disk set %s class %s", c->node.name, wanted).s);
 }
 
 static int check_format(const struct host *h, const struct node *disk, const struct disk_format *f,

@@ -6,6 +6,7 @@
 #include <pwd.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
@@ -89,8 +90,8 @@ int setup_begin(const struct host *h, bool joined, struct new_disks *disks, stru
         return why_set(why,
                        "%s is a client host, so it cannot have disks; to make it a storage host, "
                        "detach its volumes, run qbd cluster stop, move %s away, and join with the "
-                       "drives and a token from qbd cluster token --name %s",
-                       h->name, h->dir, h->name);
+                       "drives and a token from %s",
+                       h->name, h->dir, shell_command("qbd cluster token --name %s", h->name).s);
     if (h->witness && disks->format.disk_class[0])
         return why_set(
             why, "%s is a witness host, whose disks have the class witness; leave out --class",
@@ -153,8 +154,8 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
         bool reached = has_reported && is_here && is_up;
 
         if (reached && strcmp(state, "lost") == 0)
-            printf("%s was declared lost. To keep it, run: qbd rebuild %s --cancel\n", disk->name,
-                   disk->name);
+            printf("%s was declared lost. To keep it, run: %s\n", disk->name,
+                   shell_command("qbd rebuild %s --cancel", disk->name).s);
         if (reply)
             why_set(why, "the leading manager cannot reach %s", disk->address);
         if (reached)
@@ -200,14 +201,20 @@ static void print_next_command(const struct host *h)
 {
     struct why why;
     json_auto_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), &why);
-    if (reply)
-        printf("To add a host, run this command on it within an hour, with its drives or "
-               "directories:\n\n"
-               "  qbd cluster join %s%s%s%s DRIVE...\n",
-               json_text_or(reply, "token", ""), h->systemd ? "" : " --no-systemd",
-               !h->systemd && h->user[0] ? " --user " : "", h->systemd ? "" : h->user);
-    else
+    if (!reply) {
         printf("To add a host, create a token with qbd cluster token.\n");
+        return;
+    }
+
+    struct shell_command join = shell_command("qbd cluster join %s", json_text(reply, "token"));
+    if (!h->systemd)
+        shell_append(&join, " --no-systemd");
+    if (!h->systemd && h->user[0])
+        shell_append(&join, " --user %s", h->user);
+
+    printf("To add a host, run this command on it within an hour, with its drives or "
+           "directories:\n\n  %s DRIVE...\n",
+           join.s);
 }
 
 static void print_page(const struct host *h)

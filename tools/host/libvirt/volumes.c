@@ -12,6 +12,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/proto/client_list.h"
 #include "base/util/file.h"
 #include "base/util/json.h"
@@ -139,10 +140,9 @@ static int check_unmounted(const struct guest_volume *v, struct why *why)
 
     FILE_FD fd = open(device.s, O_RDONLY | O_EXCL | O_CLOEXEC);
     if ((fd < 0 && errno == EBUSY) || disk_stacked_find(device.s, stacked))
-        return why_set(why,
-                       "volume %s is mounted on this host, or another device uses it; see lsblk %s "
-                       "and losetup",
-                       v->name, device.s);
+        return why_set(
+            why, "volume %s is mounted on this host, or another device uses it; see %s and losetup",
+            v->name, shell_command("lsblk %s", device.s).s);
     return 0;
 }
 
@@ -180,11 +180,11 @@ static bool was_attached_again(const struct guest_volume *v)
 
 static int refuse_memory(const struct guest_volume *v, struct why *why)
 {
-    return why_set(
-        why,
-        "volume %s has left this host since the memory of %s was saved, and that memory would "
-        "damage newer data; discard it with virsh managedsave-remove %s",
-        v->name, v->guest->name, v->guest->name);
+    return why_set(why,
+                   "volume %s has left this host since the memory of %s was saved, and that memory "
+                   "would damage newer data; discard it with %s",
+                   v->name, v->guest->name,
+                   shell_command("virsh managedsave-remove %s", v->guest->name).s);
 }
 
 /* ---- attaching ---- */
@@ -239,8 +239,9 @@ static int check_start(const struct guest_volume *v, const json_t *hosts, struct
     if (other)
         return why_set(why,
                        "volume %s is attached to %s, where %s may be running or saved. If it is "
-                       "not, or if that host has failed, run qbd libvirt take-over %s",
-                       v->name, other, g->name, g->name);
+                       "not, or if that host has failed, run %s",
+                       v->name, other, g->name,
+                       shell_command("qbd libvirt take-over %s", g->name).s);
     return 0;
 }
 
@@ -288,9 +289,10 @@ static int check_migration(const struct guest_volume *v, const json_t *hosts, st
 
     if (!g->source[0] && !is_here)
         return why_set(why,
-                       "%s was started without the hook of qbd, so its host is not known; run qbd "
-                       "attach %s --guest %s on %s, and migrate again",
-                       g->name, v->name, v->is_shared ? "--shared" : "--beside SOURCE", own);
+                       "%s was started without the hook of qbd, so its host is not known; run %s "
+                       "%s on %s, and migrate again",
+                       g->name, shell_command("qbd attach %s --guest", v->name).s,
+                       v->is_shared ? "--shared" : "--beside SOURCE", own);
     return why_set(why,
                    "volume %s is not attached to %s. If that host was fenced, its copy of %s is "
                    "out of date, so end it with virsh destroy. If the migration copies a disk to "
@@ -448,8 +450,8 @@ int guest_fence(struct guest *g, struct why *why)
         return -1;
 
     for (size_t i = 0; i < json_array_size(former); i++)
-        printf("fenced %s from the volumes of %s; when that host returns, run virsh destroy %s "
-               "there\n",
-               json_string_value(json_array_get(former, i)), g->name, g->name);
+        printf("fenced %s from the volumes of %s; when that host returns, run %s there\n",
+               json_string_value(json_array_get(former, i)), g->name,
+               shell_command("virsh destroy %s", g->name).s);
     return 0;
 }

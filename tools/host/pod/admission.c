@@ -12,6 +12,7 @@
 #include "base/api/join_token.h"
 #include "base/input/secret.h"
 #include "base/log/log.h"
+#include "base/process/shell.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -173,10 +174,13 @@ void pod_explain_empty_directory(struct pod *p, struct new_disks *disks)
         log_warning("the data directory is empty, and %s", why.text);
         return;
     }
-    log_warning("the data directory is empty, but it should hold a disk. Mount that disk on the "
-                "node. If the disk is lost, run: kubectl --namespace %s exec %s -- qbd disk add "
-                "--replace --capacity %" PRIu64 "M %s",
-                p->kube.namespace, p->name, disks->format.capacity_bytes >> 20, disks->dir[0]);
+    log_warning(
+        "the data directory is empty, but it should hold a disk. Mount that disk on the "
+        "node. If the disk is lost, run: %s",
+        shell_command("kubectl --namespace %s exec %s -- qbd disk add --replace --capacity %" PRIu64
+                      "M %s",
+                      p->kube.namespace, p->name, disks->format.capacity_bytes >> 20, disks->dir[0])
+            .s);
 }
 
 /* ---- joining ---- */
@@ -193,18 +197,17 @@ static bool is_own_disk(const struct admission *a)
 static int ask_for_administrator(const struct admission *a, struct why *why)
 {
     const struct pod *p = a->pod;
-    struct why create;
-    why_set(&create,
-            "kubectl --namespace %s exec daemonset/" STORAGE_DAEMON_SET
-            " -- qbd cluster token --role %s --name %s",
-            p->kube.namespace, p->is_storage ? "storage" : "client", a->host->name);
+    struct shell_command admit =
+        shell_command("kubectl --namespace %s exec daemonset/" STORAGE_DAEMON_SET
+                      " -- qbd cluster token --role %s --name %s",
+                      p->kube.namespace, p->is_storage ? "storage" : "client", a->host->name);
+    shell_append(&admit, " | kubectl --namespace %s exec -i %s -- sh -c %s", p->kube.namespace,
+                 p->name, "umask 77; read t && echo $t >" ADMINISTRATOR_TOKEN);
 
-    return why_set(
-        why,
-        "the cluster already has the host %s, but this node has lost its keys. If the node was "
-        "wiped, admit it again with: %s | kubectl --namespace %s exec -i %s -- sh -c "
-        "'umask 77; read t && echo $t >" ADMINISTRATOR_TOKEN "'",
-        a->host->name, create.text, p->kube.namespace, p->name);
+    return why_set(why,
+                   "the cluster already has the host %s, but this node has lost its keys. If the "
+                   "node was wiped, admit it again with: %s",
+                   a->host->name, admit.s);
 }
 
 /* Returns this node's entry in the Secret of its DaemonSet (pod_publish_tokens()), or NULL. */

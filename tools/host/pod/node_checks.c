@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "base/input/mount_table.h"
+#include "base/process/shell.h"
 #include "tools/host/pod/pod_internal.h"
 
 #define NODE_FSTAB "/run/node-etc/fstab"
@@ -93,11 +94,10 @@ int pod_check_mounted(const char *dir, struct why *why)
     const char *missing = node_dir && m ? pod_find_missing_mount(&fstab, node_dir, m) : NULL;
     if (!missing)
         return 0;
-    return why_set(
-        why,
-        "the node's /etc/fstab has a file system for %s, which is not mounted; run mount "
-        "%s on the node, and delete this pod",
-        node_dir, missing);
+    return why_set(why,
+                   "the node's /etc/fstab has a file system for %s, which is not mounted; run %s "
+                   "on the node, and delete this pod",
+                   node_dir, shell_command("mount %s", missing).s);
 }
 
 int pod_check_founding(struct pod *p, struct why *why)

@@ -13,6 +13,7 @@
 #include "base/tls/pki_dir.h"
 #include "base/util/json.h"
 #include "base/log/log.h"
+#include "base/process/shell.h"
 #include "base/util/text.h"
 #include "tools/lib/admin/api_client.h"
 #include "tools/lib/admin/book_refresh.h"
@@ -458,9 +459,8 @@ int credentials_repair(const struct host *h, struct why *why)
     if (intact == 0)
         return why_set(why,
                        "%s/tls/client-key.pem is missing, unreadable or damaged; restore it, or "
-                       "set the host up again with a token from qbd cluster token --name %s (see "
-                       "docs/guide/recovery.md)",
-                       h->dir, h->name);
+                       "set the host up again with a token from %s (see docs/guide/recovery.md)",
+                       h->dir, shell_command("qbd cluster token --name %s", h->name).s);
     return intact < 0 ? -1 : repair_certificates(h, &entry, why);
 }
 

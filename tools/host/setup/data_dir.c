@@ -14,6 +14,7 @@
 #include "base/daemon/checks.h"
 #include "base/input/mount_table.h"
 #include "base/io/error.h"
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
@@ -205,9 +206,8 @@ int data_dir_check_mounted(const char *dir, struct why *why)
     if (strcmp(mounted.point, "/dev") == 0)
         return why_set(why, "this host has no drive %s; check the name with lsblk", dir);
     if (strlen(wanted.s) > max_u64(strlen(mounted.point), 1) || is_stand_in)
-        return why_set(why,
-                       "/etc/fstab has a file system for %s, which is not mounted; run mount %s",
-                       dir, wanted.s);
+        return why_set(why, "/etc/fstab has a file system for %s, which is not mounted; run %s",
+                       dir, shell_command("mount %s", wanted.s).s);
     return 0;
 }
 

@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "base/input/mount_table.h"
+#include "base/process/shell.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -208,9 +209,8 @@ static int check_empty(struct given_drive *d, struct why *why)
     if (find_signature(d, d->fd, &s, why) < 0)
         return -1;
     if (s.text[0])
-        return why_set(
-            why, "%s has %s; " SEE_LSBLK ", or run wipefs --all %s if you no longer need its data",
-            d->path, s.text, d->path);
+        return why_set(why, "%s has %s; " SEE_LSBLK ", or run %s if you no longer need its data",
+                       d->path, s.text, shell_command("wipefs --all %s", d->path).s);
 
     ssize_t n = pread(d->fd, head, sizeof head, 0);
     if (n < 0 || ioctl(d->fd, BLKGETSIZE64, &d->size_bytes) < 0 ||

@@ -7,6 +7,7 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/text.h"
 #include "tools/device/disk_user.h"
 #include "tools/lib/common/program.h"
@@ -431,9 +432,8 @@ int drive_link_add(const char *uuid, const char *node, struct why *why)
         update_record(node, why) != 0)
         return -1;
     if (drive_link_find(uuid, true, linked) < 1)
-        return why_set(why,
-                       "udev has not applied " RULES_DIR "/" RULES_FILE "; see udevadm test %s",
-                       uuid, node);
+        return why_set(why, "udev has not applied " RULES_DIR "/" RULES_FILE "; see %s", uuid,
+                       shell_command("udevadm test %s", node).s);
     return 1;
 }
 

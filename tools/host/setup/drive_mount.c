@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/input/mount_table.h"
+#include "base/process/shell.h"
 #include "base/rpc/findings.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -319,8 +320,8 @@ static int check_file_system(const struct drive_mount *m, struct why *why)
     int status = program_run((const char *[]){"fsck", "-T", "-a", m->dir, NULL}, &output);
     if (status < 0 || !(status & FSCK_ERRORS_LEFT))
         return 0;
-    return why_set(why, "the file system of its drive is damaged; run fsck %s, or replace the disk",
-                   m->dir);
+    return why_set(why, "the file system of its drive is damaged; run %s, or replace the disk",
+                   shell_command("fsck %s", m->dir).s);
 }
 
 int drive_mount_start(const struct drive_mount *m, struct why *why)

@@ -16,6 +16,7 @@
 
 #include "base/daemon/checks.h"
 #include "base/daemon/sizing.h"
+#include "base/process/shell.h"
 #include "base/proto/disk_class.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
@@ -211,11 +212,10 @@ static int check_adoption(const struct host *h, const struct book *book, const s
 {
     const char *path = name_of(d), *name = d->label.name;
     if (!uuid_equal(&d->label.cluster, &h->cluster))
-        return why_set(
-            why,
-            "%s holds %s, a disk of another cluster; to use its data, join that cluster or run qbd "
-            "disk adopt there, or run qbd cluster recover-manager %s if it has no host left",
-            path, name, path);
+        return why_set(why,
+                       "%s holds %s, a disk of another cluster; to use its data, join that cluster "
+                       "or run qbd disk adopt there, or run %s if it has no host left",
+                       path, name, shell_command("qbd cluster recover-manager %s", path).s);
 
     bool expects_other_disk = d->present.name[0] && strcmp(name, d->present.name) != 0;
     if (expects_other_disk && !host_node_has_left(book, &d->present))
@@ -226,11 +226,10 @@ static int check_adoption(const struct host *h, const struct book *book, const s
 
     if (use == DISKS_FORMAT)
         return why_set(
-            why, "%s holds the disk %s%s; to use it here with its data, run qbd disk adopt %s",
-            path, name,
+            why, "%s holds the disk %s%s; to use it here with its data, run %s", path, name,
             book_is_removed(book, &d->label.identity) ? ", which was removed from the cluster"
                                                       : " of this cluster",
-            path);
+            shell_command("qbd disk adopt %s", path).s);
     return 0;
 }
 
@@ -380,9 +379,9 @@ static int check_argument(const struct host *h, const struct book *book, const s
 /* Takes the argument with the index `i` out of the list. */
 static void skip_removed(struct new_disks *d, unsigned i, const struct disk *disk)
 {
-    printf("%s stays out of the cluster, because its disk %s was removed. To bring it back, run: "
-           "qbd disk adopt %s\n",
-           name_of(disk), disk->label.name, name_of(disk));
+    printf(
+        "%s stays out of the cluster, because its disk %s was removed. To bring it back, run: %s\n",
+        name_of(disk), disk->label.name, shell_command("qbd disk adopt %s", name_of(disk)).s);
     d->n--;
     memmove(&d->dir[i], &d->dir[i + 1], (d->n - i) * sizeof d->dir[0]);
 }
@@ -593,8 +592,8 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d,
     printf("Adopted %s as the disk %s.\n", c.data, c.node.name);
     if (removed)
         printf("It was removed, so its replicas are quarantined. If a volume has no majority, run: "
-               "qbd recover --from %s --all\n",
-               c.node.name);
+               "%s\n",
+               shell_command("qbd recover --from %s --all", c.node.name).s);
     return 0;
 }
 
@@ -654,8 +653,8 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
 
     d->node[i] = c.node;
     if (disk.present.name[0] && !host_node_has_left(book, &disk.present))
-        printf("To restore the volumes of the old disk now, run: qbd rebuild %s\n",
-               disk.present.name);
+        printf("To restore the volumes of the old disk now, run: %s\n",
+               shell_command("qbd rebuild %s", disk.present.name).s);
     return 0;
 }
 

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/daemon/daemon.h"
+#include "base/process/shell.h"
 #include "base/uring/uring.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
@@ -72,7 +73,7 @@ static int control_unit(const struct host *h, const char *verb, const char *unit
 {
     if (service_run(h, "systemctl", (const char *[]){ENV_PROGRAM, "systemctl", verb, unit, NULL},
                     why) < 0)
-        return why_append(why, "see journalctl -u %s", unit);
+        return why_append(why, "see %s", shell_command("journalctl -u %s", unit).s);
     return 0;
 }
 

@@ -15,6 +15,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
@@ -385,7 +386,7 @@ json_t *bundle_create(const struct cluster_option *where, const char *path, unsi
 
     int err = make_stage(&b, path, why);
     if (!err) {
-        outcome_if_interrupted("remove the directory %s", shell_word(b.stage).s);
+        outcome_if_interrupted("remove the directory %s", shell_command("%s", b.stage).s);
         err = stage_parts(&b, list, why) < 0 ? -1 : pack(&b, path, &size_bytes, why);
         (void)!command_remove_tree(b.stage);
     }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "tools/device/link.h"
 #include "tools/host/attach/attach_list.h"
@@ -76,8 +77,8 @@ static void report(json_t *row)
 
     if (!swap)
         return;
-    why_set(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
-            swap);
+    why_set(&advice, "Run `%s`, remove it from /etc/fstab, and swap to a local disk.",
+            shell_command("swapoff %s", swap).s);
     finding_add(
         t, SEVERITY_ERROR, advice.text,
         "the volume %s is used as swap, which can freeze this host, because a write to a volume "

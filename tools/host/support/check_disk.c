@@ -14,6 +14,7 @@
 
 #include "base/daemon/checks.h"
 #include "base/io/error.h"
+#include "base/process/shell.h"
 #include "base/util/file.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
@@ -171,7 +172,7 @@ static void check_capacity(const struct examination *e, const struct place *p)
         label.limit_bytes >= total)
         return;
 
-    why_set(&advice, "Run qbd disk grow %s.", label.name);
+    why_set(&advice, "Run %s.", shell_command("qbd disk grow %s", label.name).s);
     finding_add(p->topic, label.capacity_bytes ? SEVERITY_OK : SEVERITY_WARNING,
                 label.capacity_bytes ? "" : advice.text,
                 "%s is limited by its capacity of %s, on a file system of %s", p->topic.subject,

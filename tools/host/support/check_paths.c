@@ -193,9 +193,10 @@ static struct why advice_to_start(const struct visit *v, const struct node *n)
     struct why advice;
 
     if (c->local)
-        why_set(&advice, "Run `qbd local restart %s%s`.", n->name, c->option);
+        why_set(&advice, "Run `%s`.", cluster_command(c, "qbd local restart %s", n->name).s);
     else if (is_this_host(v))
-        why_set(&advice, "Run `qbd cluster start%s`, and read the daemon's log.", c->option);
+        why_set(&advice, "Run `%s`, and read the daemon's log.",
+                cluster_command(c, "qbd cluster start").s);
     else
         why_set(&advice,
                 "Run `qbd cluster start` on %s. If the daemon runs, open the port in the "
@@ -204,8 +205,8 @@ static struct why advice_to_start(const struct visit *v, const struct node *n)
 
     if (n->role == ROLE_REPLICA) {
         struct why start = advice;
-        why_set(&advice, "%s If the disk is lost or replaced, run `qbd rebuild %s%s`.", start.text,
-                n->name, c->option);
+        why_set(&advice, "%s If the disk is lost or replaced, run `%s`.", start.text,
+                cluster_command(c, "qbd rebuild %s", n->name).s);
     }
     return advice;
 }

@@ -13,12 +13,12 @@
 
 #include "base/daemon/minority.h"
 #include "base/daemon/node_dir.h"
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "tools/lib/admin/book_refresh.h"
-#include "tools/lib/common/outcome.h"
 
 #define FIND_TIMEOUT_MS 1500u
 #define FIND_AGAIN_MS 15000u
@@ -130,13 +130,25 @@ int cluster_open(struct cluster_handle *c, const struct cluster_option *option, 
     }
 
     if (option->given)
-        snprintf(c->option, sizeof c->option, " --%s %.1000s", option->local ? "dir" : "root",
-                 shell_word(c->host_dir).s);
+        TEXT_SET(c->option, shell_command(" --%s %s", c->local ? "dir" : "root", c->host_dir).s);
 
     snprintf(c->tls, sizeof c->tls, "%s/tls", c->host_dir);
     stream_use_tls(c->tls);
     c->api = (struct api_client){.book = c->book, .tls_dir = c->tls, .wait_ms = API_CLIENT_WAIT_MS};
     return 0;
+}
+
+struct shell_command cluster_command(const struct cluster_handle *c, const char *format, ...)
+{
+    struct shell_command command = {""};
+    va_list arguments;
+    va_start(arguments, format);
+    shell_append_list(&command, format, arguments);
+    va_end(arguments);
+
+    size_t used = strlen(command.s);
+    snprintf(command.s + used, sizeof command.s - used, "%s", c->option);
+    return command;
 }
 
 void cluster_close(struct cluster_handle *c)
@@ -310,12 +322,14 @@ static int search(const struct cluster_handle *c, const char *name, unsigned tim
     if (n_live == 1)
         *ret = s.found[0];
     else if (n_live > 1)
-        why_set(why, "%u volumes claim the name %s; run qbd status%s", n_live, name, c->option);
+        why_set(why, "%u volumes claim the name %s; run %s", n_live, name,
+                cluster_command(c, "qbd status").s);
     else if (s.n_silent)
         why_set(why, "cannot find the volume %s, and %u of the disks did not answer (%s)", name,
                 s.n_silent, s.silence.text);
     else
-        why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
+        why_set(why, "there is no volume %s; %s lists the volumes", name,
+                cluster_command(c, "qbd volume list").s);
 
     free(s.found);
     *ret_is_uncertain = n_live == 0 && s.n_silent > 0;

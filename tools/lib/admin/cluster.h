@@ -13,6 +13,7 @@
 
 #include <limits.h>
 
+#include "base/process/shell.h"
 #include "tools/lib/admin/api_client.h"
 #include "tools/lib/admin/client.h"
 
@@ -31,7 +32,7 @@ struct cluster_handle {
     char host_dir[PATH_MAX]; /* Absolute. */
     char tls[PATH_MAX + 8];  /* The directory with the credentials. */
     char host[NAME_MAX_BYTES], role[NAME_MAX_BYTES];
-    char option[WHY_MAX]; /* " --dir DIR", " --root DIR" or "", to append to suggested commands. */
+    char option[WHY_MAX]; /* " --dir DIR", " --root DIR" or "", for cluster_command(). */
     bool local;
     struct book *book; /* Merged from all address books on this host. */
     struct api_client api;
@@ -41,6 +42,10 @@ struct cluster_handle {
 MUST_USE int cluster_open(struct cluster_handle *c, const struct cluster_option *option,
                           struct why *why);
 void cluster_close(struct cluster_handle *c); /* It is safe after a failed cluster_open(). */
+/* Like shell_command(), for a command of qbd. It adds the option with which the user has named this
+ * cluster, so that the command reaches the same one. */
+struct shell_command cluster_command(const struct cluster_handle *c, const char *format, ...)
+    PRINTF_LIKE(2, 3);
 /* Merges the address books below a host directory, and loads the saved addresses of host names.
  * The books hold only hints, so it fails only if none is readable. */
 int cluster_load_books(const char *host_dir, struct book *book, struct why *why);

@@ -3,6 +3,7 @@
  * nothing on any disk. */
 #include <stdio.h>
 
+#include "base/process/shell.h"
 #include "base/util/uuid.h"
 #include "tools/lib/admin/client.h"
 #include "tools/lib/admin/recovery_internal.h"
@@ -105,8 +106,9 @@ int recovery_check_no_resync(const struct recovery *r, struct why *why)
     if (fetching && lacks_room(r, fetching))
         return why_set(why,
                        "%s is too full for the writes of %s that it has missed, and a recovery "
-                       "cannot change that. Enlarge it with `qbd disk grow %s`, or %s",
-                       fetching->disk->node.name, r->name.s, fetching->disk->node.name,
+                       "cannot change that. Enlarge it with `%s`, or %s",
+                       fetching->disk->node.name, r->name.s,
+                       shell_command("qbd disk grow %s", fetching->disk->node.name).s,
                        recovery_advice_to_export);
 
     /* An incomplete copy and the witness have all data together, although neither is a survivor. */

@@ -2,6 +2,7 @@
 /* Recovers a coded group, which needs two survivors (E14 in docs/internals/erasure.md). */
 #include <stdio.h>
 
+#include "base/process/shell.h"
 #include "base/proto/pair_recovery.h"
 #include "base/util/uuid.h"
 #include "tools/lib/admin/client.h"
@@ -134,8 +135,9 @@ static int describe_pair(const struct recovery *r, struct why *why)
     if ((r->partner->shard->summary.flags & SHARD_FULL) &&
         exact_through(other) < r->survivor->row.last)
         printf("%s: warning: %s is full, and the volume does not serve until that disk has stored "
-               "the writes that it has missed. If they do not fit, run `qbd disk grow %s`, or %s\n",
-               r->name.s, partner, partner, recovery_advice_to_export);
+               "the writes that it has missed. If they do not fit, run `%s`, or %s\n",
+               r->name.s, partner, shell_command("qbd disk grow %s", partner).s,
+               recovery_advice_to_export);
 
     if (exact_through(other) < json_count(own, "stable_slot"))
         printf("%s: warning: %s is outdated, so the stripes that were last written in the slots "

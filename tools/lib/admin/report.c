@@ -87,7 +87,8 @@ json_t *report_volume(struct cluster_handle *c, const char *name, struct why *wh
     bool answered = found, exists = json_array_size(found) > 0;
     snprintf(path, sizeof path, "/v1/volumes/%s", json_text_or(json_array_get(found, 0), "id", ""));
     if (answered && !exists) {
-        why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
+        why_set(why, "there is no volume %s; %s lists the volumes", name,
+                cluster_command(c, "qbd volume list").s);
         return NULL;
     }
 

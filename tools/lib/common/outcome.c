@@ -64,16 +64,3 @@ void outcome_check_stdout(int exit_status, void *unused)
                 : "");
     _exit(exit_status ? exit_status : 1);
 }
-
-struct shell_word shell_word(const char *text)
-{
-    static const char plain[] =
-        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/._-+:,@";
-    struct shell_word word;
-    bool quote = !*text || text[strspn(text, plain)];
-    char *to = stpcpy(word.s, quote ? "'" : "");
-    for (; *text && to < word.s + sizeof word.s - 6; text++)
-        to = stpcpy(to, *text == '\'' ? "'\\''" : (char[]){*text, '\0'});
-    strcpy(to, quote ? "'" : "");
-    return word;
-}

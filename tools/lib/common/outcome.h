@@ -23,13 +23,4 @@ bool outcome_flush_stdout(void);
  * 0 into 1. */
 void outcome_check_stdout(int exit_status, void *unused);
 
-/*
- * shell_word returns the text as one shell word, quoted if necessary. Use it for commands that a
- * message suggests.
- */
-struct shell_word {
-    char s[WHY_MAX];
-};
-struct shell_word shell_word(const char *text);
-
 #endif

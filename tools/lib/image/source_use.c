@@ -12,6 +12,7 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/file.h"
 #include "base/util/must.h"
 #include "base/util/units.h"
@@ -63,8 +64,8 @@ static int check_loop_devices(const struct stat *source, const char *name, struc
                                               (is_loop && is_same_source(&below, &st)));
         if (is_on_source && file_read_text(read_only, sizeof read_only, "%s/ro", w.path) &&
             read_only[0] == '0')
-            return why_set(why, "%s is in use by /dev/%s; unmount that, and run losetup -d /dev/%s",
-                           name, w.name, w.name);
+            return why_set(why, "%s is in use by /dev/%s; unmount that, and run %s", name, w.name,
+                           shell_command("losetup -d /dev/%s", w.name).s);
     }
     return 0;
 }

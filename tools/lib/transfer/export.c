@@ -203,13 +203,13 @@ static enum answer connect_to(struct export_link *link, const struct node *front
     }
 
     if (strstr(cause.text, "no export")) {
-        why_set(why, "it was deleted or is unavailable; run qbd status%s",
-                link->spec->cluster->option);
+        why_set(why, "it was deleted or is unavailable; run %s",
+                cluster_command(link->spec->cluster, "qbd status").s);
         return ANSWER_UNKNOWN;
     }
 
-    why_set(why, "the front end %s has failed: %s; run qbd status%s", frontend->name, cause.text,
-            link->spec->cluster->option);
+    why_set(why, "the front end %s has failed: %s; run %s", frontend->name, cause.text,
+            cluster_command(link->spec->cluster, "qbd status").s);
     return ANSWER_NONE;
 }
 
@@ -329,8 +329,8 @@ static int run_with_retries(struct export_link *link, struct export_job *job, st
         link->lacks_space |= error == ENOSPC;
         bool is_final = error == ENOSPC || error == EPERM;
         if (is_final || (attempt >= ATTEMPTS_MIN && clock_now_ms() >= until_ms))
-            return why_set(why, "cannot %s %s: %s; run qbd status%s", job->verb, link->spec->title,
-                           cause.text, link->spec->cluster->option);
+            return why_set(why, "cannot %s %s: %s; run %s", job->verb, link->spec->title,
+                           cause.text, cluster_command(link->spec->cluster, "qbd status").s);
 
         if (task_sleep(PAUSE_MS * min_u64(attempt, 8), why) < 0)
             return -1;
@@ -589,7 +589,7 @@ int export_read_start(const struct cluster_handle *c, const json_t *volume, uint
     int err = export_read(&link, 0, &pack, data, why);
     export_close(&link);
     if (err == EXPORT_UNREADABLE)
-        return why_set(why, "no replica can read the start of the volume %s; see qbd status%s",
-                       spec.title, c->option);
+        return why_set(why, "no replica can read the start of the volume %s; see %s", spec.title,
+                       cluster_command(c, "qbd status").s);
     return err;
 }

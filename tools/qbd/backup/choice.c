@@ -4,9 +4,9 @@
 #include <stdlib.h>
 
 #include "base/api/remedy.h"
+#include "base/process/shell.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/lib/common/outcome.h"
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/backup/known_targets.h"
 #include "tools/backup/upkeep/prune.h"
@@ -246,8 +246,8 @@ int choice_fail_empty(struct invocation *in, const struct choice *c)
     why_set(&in->why, "%s has no backup %s", in->argument[0], in->argument[1]);
     if (unreadable)
         return why_append(&in->why, "it may be one that cannot be read: %s", unreadable->damage);
-    return why_append(&in->why, "qbd backup list %s lists the backups",
-                      shell_word(in->argument[0]).s);
+    return why_append(&in->why, "%s lists the backups",
+                      shell_command("qbd backup list %s", in->argument[0]).s);
 }
 
 void choice_warn_if_empty(const struct invocation *in, const struct choice *c)

@@ -406,14 +406,14 @@ static int conclude(struct cluster_restore *r)
         printf("restored %zu of %zu volume%s, and the configuration\n", count(p, PLANNED_RESTORED),
                p->n, backup_plural(p->n));
         if (json_array_size(json_object_get(report, "users")) > 0)
-            printf("the users have no passwords; set them with qbd user password NAME%s\n",
-                   in->cluster.option);
+            printf("the users have no passwords; set them with %s\n",
+                   cluster_command(&in->cluster, "qbd user password NAME").s);
         if (is_unfinished(p))
             puts("all backups are paused, and the restore is unfinished");
         else
             printf("all backups are paused; unless the original cluster still runs, resume them "
-                   "with qbd schedule resume --all%s\n",
-                   in->cluster.option);
+                   "with %s\n",
+                   cluster_command(&in->cluster, "qbd schedule resume --all").s);
     }
     fflush(stdout);
 

@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/process/shell.h"
 #include "tools/lib/common/text_table.h"
 
 #define BAR_MAX 36u /* With its figures, the longest bar ends in column 80. */
@@ -235,11 +236,13 @@ int bench_report(const struct bench_options *o, const struct bench_result *r, st
     if (r->lost || r->unanswered)
         printf("%" PRIu64 " requests were never answered.\n", r->lost + r->unanswered);
 
-    if (o->verify)
-        printf("\nTo verify that every acknowledged write is stored, run: qbd bench --check "
-               "--journal %s%s%s\n",
-               o->journal_path, o->is_uri_temporary ? " " : "",
-               o->is_uri_temporary ? o->volume_name : "");
+    if (o->verify) {
+        struct shell_command check =
+            shell_command("qbd bench --check --journal %s", o->journal_path);
+        if (o->is_uri_temporary)
+            shell_append(&check, " %s", o->volume_name);
+        printf("\nTo verify that every acknowledged write is stored, run: %s\n", check.s);
+    }
 
     return 0; /* outcome_check_stdout reports a failed write */
 }

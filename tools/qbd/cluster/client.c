@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd client, for NBD clients that do not join the cluster (docs/guide/security.md). */
 #include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/tls/pki.h"
 #include "base/util/parse.h"
+#include "tools/lib/admin/client_nbd.h"
 #include "tools/qbd/cluster/client_unit.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/host/setup/host.h"
@@ -24,6 +27,17 @@ static char *obtain_key(const char *dir, const char *key_path, bool *is_new, str
     return key;
 }
 
+/* A comma ends the value of an option of qemu, unless it is doubled. */
+static void double_commas(const char *path, char ret[2 * PATH_MAX])
+{
+    for (; *path; path++) {
+        *ret++ = *path;
+        if (*path == ',')
+            *ret++ = ',';
+    }
+    *ret = '\0';
+}
+
 static void print_client_options(const struct book *book, const char *dir)
 {
     struct host_port server = {.host = "HOST", .port = 10809};
@@ -33,13 +47,19 @@ static void print_client_options(const struct book *book, const char *dir)
         parse_host_port(n.client_address, &server) == 0)
         memcpy(address, n.client_address, sizeof address);
 
-    printf("\nlibnbd       nbds://%s/VOLUME?tls-certificates=%s\n", address, dir);
-    printf("fio          --ioengine=nbd --uri=nbds://%s/VOLUME, with the files in /etc/pki/libnbd "
-           "for root, or else in ~/.pki/libnbd\n",
-           address);
-    printf("qemu         -object tls-creds-x509,id=qbd,endpoint=client,dir=%s -drive "
-           "driver=nbd,host=%s,port=%u,export=VOLUME,tls-creds=qbd\n",
-           dir, server.host, server.port);
+    char uri[2 * PATH_MAX], qemu_dir[2 * PATH_MAX];
+    client_nbd_uri(address, "VOLUME", dir, uri, sizeof uri);
+    double_commas(dir, qemu_dir);
+    struct shell_command qemu =
+        shell_command("-object tls-creds-x509,id=qbd,endpoint=client,dir=%s -drive "
+                      "driver=nbd,host=%s,port=%" PRIu64 ",export=VOLUME,tls-creds=qbd",
+                      qemu_dir, server.host, (uint64_t)server.port);
+
+    printf("\nlibnbd       %s\n", shell_command("%s", uri).s);
+    printf(
+        "fio          %s, with the files in /etc/pki/libnbd for root, or else in ~/.pki/libnbd\n",
+        shell_command("--ioengine=nbd --uri=nbds://%s/VOLUME", address).s);
+    printf("qemu         %s\n", qemu.s);
     printf("libvirt      nbd_tls_x509_cert_dir = \"%s\" in qemu.conf, and tls='yes' in the disk's "
            "<source>\n",
            dir);
@@ -50,7 +70,9 @@ static void print_mount_commands(const char *name)
     printf("\nFor a file system on nbd-client, the machine needs the directory "
            "as " CLIENT_UNIT_PKI_DIR "/%s. Run these commands there:\n\n",
            name);
-    printf("cp " CLIENT_UNIT_PKI_DIR "/%s/" CLIENT_UNIT_FILE " /etc/systemd/system/\n", name);
+    puts(shell_command("cp " CLIENT_UNIT_PKI_DIR "/%s/" CLIENT_UNIT_FILE " /etc/systemd/system/",
+                       name)
+             .s);
     puts("systemctl enable --now " CLIENT_UNIT_PREFIX "VOLUME\n"
          "mkfs.ext4 /dev/qbd-nbd/VOLUME  # only on a new volume, because it erases the data\n"
          "echo '/dev/qbd-nbd/VOLUME /srv/VOLUME ext4 "
@@ -69,11 +91,11 @@ static int print_usage(struct invocation *in, json_t *reply)
     if (!realpath(in->argument[1], dir))
         snprintf(dir, sizeof dir, "%s", in->argument[1]);
 
-    int err = output_result(
-        in, reply,
-        "added the client %s. Move %s to its machine, and let the client's user read it.\n"
-        "To admit it to a volume, run: qbd volume allow%s VOLUME %s",
-        name, dir, in->cluster.option, name);
+    int err = output_result(in, reply,
+                            "added the client %s. Move %s to its machine, and let the client's "
+                            "user read it.\nTo admit it to a volume, run: %s",
+                            name, dir,
+                            cluster_command(&in->cluster, "qbd volume allow VOLUME %s", name).s);
     if (err || in->option[VERB_JSON])
         return err;
 

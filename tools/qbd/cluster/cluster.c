@@ -31,8 +31,8 @@ static int get_settings(struct invocation *in)
         return -1;
 
     if (key && !json_object_get(all, key))
-        return why_set(&in->why, "there is no setting \"%s\"; qbd cluster get%s lists the settings",
-                       key, in->cluster.option);
+        return why_set(&in->why, "there is no setting \"%s\"; %s lists the settings", key,
+                       cluster_command(&in->cluster, "qbd cluster get").s);
     if (key)
         return output_result(in, json_object_get(all, key), "%s", json_text_or(all, key, ""));
 
@@ -154,10 +154,9 @@ static int rebuild_catalog(struct invocation *in)
     json_t *body = json_pack("{s:b, s:b}", "rebuild", true, "force", force);
     return output_result(
         in, verb_call_if(in, basis, "POST", body, "/v1/catalog"),
-        "created a new catalog, which adopts the volumes that the disks report, and "
-        "loads the managers' copy of the configuration; check that with qbd "
-        "events%s, and set the passwords again",
-        in->cluster.option);
+        "created a new catalog, which adopts the volumes that the disks report, and loads the "
+        "managers' copy of the configuration; check that with %s, and set the passwords again",
+        cluster_command(&in->cluster, "qbd events").s);
 }
 
 int command_cluster(int argc, char **argv)

@@ -106,8 +106,8 @@ static int drain_disk(struct invocation *in)
 
     if (progress_watch(in, progress, "disks", json_text_or(progress, "id", ""), "drain") < 0)
         return -1;
-    printf("%s is drained; to remove it, run qbd disk remove %s%s\n", disk, disk,
-           in->cluster.option);
+    printf("%s is drained; to remove it, run %s\n", disk,
+           cluster_command(&in->cluster, "qbd disk remove %s", disk).s);
     return 0;
 }
 
@@ -203,9 +203,9 @@ static int rebuild(struct invocation *in)
     json_decref(cluster_call(&in->cluster, "DELETE", NULL, &cause, "/v1/disks/%s", id));
     if (in->cluster.api.status != 200 && in->cluster.api.status != 404)
         return why_set(&in->why,
-                       "the replicas of %s are rebuilt, but its removal is not confirmed: %s; "
-                       "this command is safe to repeat: qbd disk remove %s%s",
-                       disk, cause.text, id, in->cluster.option);
+                       "the replicas of %s are rebuilt, but its removal is not confirmed: %s; this "
+                       "command is safe to repeat: %s",
+                       disk, cause.text, cluster_command(&in->cluster, "qbd disk remove %s", id).s);
 
     printf("all replicas of %s are rebuilt, and the lost disk is removed\n", disk);
     if (!in->cluster.local && !node_runs_in_pod())

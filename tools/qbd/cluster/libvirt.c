@@ -9,6 +9,7 @@
 
 #include "base/daemon/node_dir.h"
 #include "base/process/child.h"
+#include "base/process/shell.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "tools/lib/common/program.h"
@@ -90,10 +91,10 @@ static int prepare(struct guest *g, struct why *why)
     TEXT_SET(g->source, json_text(announcement, "source"));
 
     if (g->is_incoming && g->is_saved)
-        return why_set(why,
-                       "%s has old memory of %s, which would damage its disks at the next start; "
-                       "run virsh managedsave-remove %s there",
-                       g->cluster->host, g->name, g->name);
+        return why_set(
+            why,
+            "%s has old memory of %s, which would damage its disks at the next start; run %s there",
+            g->cluster->host, g->name, shell_command("virsh managedsave-remove %s", g->name).s);
     return guest_attach(g, why);
 }
 
@@ -179,11 +180,12 @@ static int fetch_definition(const char *guest, struct domain *ret, struct why *w
         child_wait(child, CHILD_NO_TIMEOUT, &status);
 
     rewind(file);
-    int err = status == 0 ? domain_read(file, ret, why)
-                          : why_set(why,
-                                    "virsh dumpxml %s has failed, so no host was fenced; define "
-                                    "the guest on this host first",
-                                    guest);
+    int err =
+        status == 0
+            ? domain_read(file, ret, why)
+            : why_set(why,
+                      "%s has failed, so no host was fenced; define the guest on this host first",
+                      shell_command("virsh dumpxml %s", guest).s);
     fclose(file);
     return err;
 }
@@ -204,21 +206,20 @@ static int take_over_guest(struct invocation *in, struct guest *g)
         return -1;
 
     if (!has_exclusive_volume(&g->domain))
-        return why_set(why,
-                       "%s has no disk in " LINK_DIR
-                       " that only it writes, so qbd cannot fence it; turn its host off, and run "
-                       "virsh start %s",
-                       g->name, g->name);
+        return why_set(
+            why,
+            "%s has no disk in " LINK_DIR
+            " that only it writes, so qbd cannot fence it; turn its host off, and run %s",
+            g->name, shell_command("virsh start %s", g->name).s);
     if (g->domain.is_running)
         return why_set(why,
-                       "%s is already running on this host; if that is a fenced copy, run virsh "
-                       "destroy %s first",
-                       g->name, g->name);
+                       "%s is already running on this host; if that is a fenced copy, run %s first",
+                       g->name, shell_command("virsh destroy %s", g->name).s);
     if (g->is_saved)
-        return why_set(why,
-                       "this host has saved memory of %s, which may be older than its disks; run "
-                       "virsh managedsave-remove %s first",
-                       g->name, g->name);
+        return why_set(
+            why,
+            "this host has saved memory of %s, which may be older than its disks; run %s first",
+            g->name, shell_command("virsh managedsave-remove %s", g->name).s);
 
     if (guest_fence(g, why) < 0 ||
         program_run((const char *[]){VIRSH, "start", "--domain", g->domain.uuid, NULL}, why) != 0)

@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 
+#include "base/process/shell.h"
 #include "base/util/uuid.h"
 #include "tools/lib/admin/cluster.h"
 #include "tools/lib/admin/recovery.h"
@@ -78,20 +79,28 @@ static void print_next_step(const struct cluster_handle *c, const struct recover
     if (r->accepted) {
         printf("The manager adds replicas as soon as other hosts have disks. ");
         if (c->local)
-            printf("To start all daemons, run `qbd local start%s`\n", c->option);
+            printf("To start all daemons, run `%s`\n", cluster_command(c, "qbd local start").s);
         else
             printf("Start the daemons that you have stopped, and attach the volumes again.\n");
         return;
     }
 
-    printf("nothing was changed; to perform the recovery, run `qbd recover%s%s%s %s%s",
-           r->from ? " --from " : "", r->from ? r->from : "", r->zeroes_lost ? " --zero-lost" : "",
-           r->volume ? "--volume " : "--all", r->volume ? r->volume : "");
+    struct shell_command command = cluster_command(c, "qbd recover");
+    if (r->from)
+        shell_append(&command, " --from %s", r->from);
+    if (r->zeroes_lost)
+        shell_append(&command, " --zero-lost");
+    if (r->volume)
+        shell_append(&command, " --volume %s", r->volume);
+    else
+        shell_append(&command, " --all");
     if (r->given_up)
-        printf(" --given-up");
+        shell_append(&command, " --given-up");
     for (unsigned i = 0; i < r->n_retired; i++)
-        printf(" --retired %s", uuid_format(&r->retired[i], id));
-    printf("%s --i-accept-data-loss`\n", c->option);
+        shell_append(&command, " --retired %s", uuid_format(&r->retired[i], id));
+
+    printf("nothing was changed; to perform the recovery, run `%s --i-accept-data-loss`\n",
+           command.s);
 }
 
 static const struct inventory_node *find_disk_with_error(const struct inventory *inv, int error)

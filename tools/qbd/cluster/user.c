@@ -68,9 +68,8 @@ static int add_user(struct invocation *in)
         return output_result(in, reply, "the user %s exists already; nothing was changed", name);
     if (in->option[VERB_CSI])
         return output_result(in, reply, "added the user %s for the CSI driver", name);
-    return output_result(in, reply,
-                         "added the %s %s; qbd status%s shows the address of the web page", role,
-                         name, in->cluster.option);
+    return output_result(in, reply, "added the %s %s; %s shows the address of the web page", role,
+                         name, cluster_command(&in->cluster, "qbd status").s);
 }
 
 static int list_users(struct invocation *in)

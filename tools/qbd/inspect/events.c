@@ -18,8 +18,8 @@ static const char *volume_id(struct invocation *in)
 
     json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", verb_name(in, name));
     if (found && json_array_size(found) == 0)
-        why_set(&in->why, "there is no volume %s; without a name, qbd events%s shows all events",
-                name, in->cluster.option);
+        why_set(&in->why, "there is no volume %s; without a name, %s shows all events", name,
+                cluster_command(&in->cluster, "qbd events").s);
     return json_text_or(json_array_get(found, 0), "id", NULL);
 }
 

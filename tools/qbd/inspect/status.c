@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd status prints the health of the cluster (docs/guide/monitoring.md). */
+#include "base/process/shell.h"
 #include "manager/health/health.h"
 #include "tools/lib/admin/report.h"
 #include "tools/lib/common/process.h"
@@ -67,8 +68,11 @@ static struct why local_advice(const struct cluster_handle *c, const struct node
     advice += strspn(advice, " ");
 
     struct why local;
-    why_set(&local, "Run `qbd local %s %s`.%s%s", is_paused(c, daemon->name) ? "resume" : "restart",
-            daemon->name, *advice ? " " : "", advice);
+    why_set(&local, "Run `%s`.%s%s",
+            shell_command("qbd local %s %s", is_paused(c, daemon->name) ? "resume" : "restart",
+                          daemon->name)
+                .s,
+            *advice ? " " : "", advice);
     return local;
 }
 

@@ -102,8 +102,8 @@ static int create_disk(struct local_dir *d, struct local_component *c, struct no
     if (replaces)
         fprintf(stderr,
                 "qbd: %s has a new, empty disk. To restore the copies of the old disk at once, run "
-                "`qbd rebuild %s%s`\n",
-                name, name, d->cluster.option);
+                "`%s`\n",
+                name, cluster_command(&d->cluster, "qbd rebuild %s", name).s);
 
     struct host_path wiped = host_path(h, "data/%s.wiped", name);
     int err = command_remove_tree(wiped.s);

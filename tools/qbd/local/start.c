@@ -96,7 +96,7 @@ static int change_lease(struct local_dir *d, const struct local_args *a, struct 
 static int check_not_removed(const struct local_dir *d, const struct local_component *c,
                              struct why *why)
 {
-    const char *name = c->node.name, *option = d->cluster.option;
+    const char *name = c->node.name;
     struct node n;
     if (c->kind != &local_replica || !local_replica_formatted(d, name) ||
         book_find_name(d->cluster.book, name, &n))
@@ -107,9 +107,9 @@ static int check_not_removed(const struct local_dir *d, const struct local_compo
         if (!node_is_principal(&n) && strcmp(n.name, name) == 0)
             return why_set(why,
                            "%s was not started, because its disk was removed from the cluster. To "
-                           "erase the disk and use it again, run `qbd local wipe %s%s`, then `qbd "
-                           "local restart %s%s`",
-                           name, name, option, name, option);
+                           "erase the disk and use it again, run `%s`, then `%s`",
+                           name, cluster_command(&d->cluster, "qbd local wipe %s", name).s,
+                           cluster_command(&d->cluster, "qbd local restart %s", name).s);
     return 0;
 }
 
@@ -121,8 +121,8 @@ static bool needs_start(const struct local_dir *d, const struct local_component 
     struct why why;
     enum process_state state = local_process(d, c).state;
     if (state == PROCESS_PAUSED)
-        fprintf(stderr, "qbd: %s is paused: run `qbd local resume %s%s`\n", name, name,
-                d->cluster.option);
+        fprintf(stderr, "qbd: %s is paused: run `%s`\n", name,
+                cluster_command(&d->cluster, "qbd local resume %s", name).s);
 
     if (state == PROCESS_GONE && check_not_removed(d, c, &why) < 0) {
         fprintf(stderr, "qbd: %s\n", why.text);
@@ -273,8 +273,8 @@ static void print_page(struct local_dir *d)
     d->cluster.api.wait_ms = 0;
     json_auto_t *status = cluster_call(&d->cluster, "GET", NULL, &ignored, "/v1/status");
     if (json_object_get(status, "page"))
-        printf("page %s (to create a login, run qbd user add NAME%s)\n",
-               json_text_or(status, "page", ""), d->cluster.option);
+        printf("page %s (to create a login, run %s)\n", json_text_or(status, "page", ""),
+               cluster_command(&d->cluster, "qbd user add NAME").s);
 }
 
 /* ---- the subcommands ---- */
@@ -359,9 +359,8 @@ int local_add(struct local_dir *d, const struct local_args *a, struct why *why)
 
     const char *name = c->node.name;
     why_set(&advice,
-            "another qbd local add would add one more. If it is not running, start it with: qbd "
-            "local restart %s%s",
-            name, d->cluster.option);
+            "another qbd local add would add one more. If it is not running, start it with: %s",
+            cluster_command(&d->cluster, "qbd local restart %s", name).s);
     outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name,
                            advice.text);
 

@@ -99,8 +99,8 @@ static struct why describe_request(const struct invocation *in, json_t *progress
     struct why text;
     why_set(&text,
             "%s %s, and the manager continues the work when it can; repeat the command to watch "
-            "it, or withdraw the request with %s %s --cancel%s",
-            subject, state, in->name, subject, in->cluster.option);
+            "it, or withdraw the request with %s%s",
+            subject, state, in->name, cluster_command(&in->cluster, " %s --cancel", subject).s);
     return text;
 }
 

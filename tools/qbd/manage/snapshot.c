@@ -31,8 +31,8 @@ json_t *verb_find_volume(struct invocation *in, const char *name, bool fresh)
     json_t *found =
         verb_call(in, "GET", NULL, "/v1/volumes?name=%s%s", name, fresh ? "" : "&poll=false");
     if (found && json_array_size(found) == 0)
-        why_set(&in->why, "there is no volume %s; qbd volume list%s lists the volumes", name,
-                in->cluster.option);
+        why_set(&in->why, "there is no volume %s; %s lists the volumes", name,
+                cluster_command(&in->cluster, "qbd volume list").s);
     return json_array_get(found, 0);
 }
 

@@ -465,7 +465,7 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
     else if (verb_outcome_is_unknown(in))
         why_append(&in->why, "the change may still take effect");
     else if (api_code_lacks_leader(in->cluster.api.code) && in->cluster.api.status == 0)
-        why_append(&in->why, "run qbd status%s to see why", in->cluster.option);
+        why_append(&in->why, "run %s to see why", cluster_command(&in->cluster, "qbd status").s);
     else if (changes)
         why_append(&in->why, "nothing was changed");
     return reply;
@@ -477,8 +477,8 @@ int verb_get_duration(struct invocation *in, const char *setting, uint64_t *ret_
     if (!settings)
         return -1;
     if (parse_duration(json_text(settings, setting), ret_ns) < 0)
-        return why_set(&in->why, "the manager has no valid setting %s; see qbd cluster get%s",
-                       setting, in->cluster.option);
+        return why_set(&in->why, "the manager has no valid setting %s; see %s", setting,
+                       cluster_command(&in->cluster, "qbd cluster get").s);
     return 0;
 }
 

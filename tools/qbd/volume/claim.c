@@ -182,10 +182,9 @@ static int choose_modes(struct invocation *in, struct claim *c)
                        name);
 
     if (is_read_only && strcmp(c->access_mode, "ReadOnlyMany") != 0)
-        return why_set(&in->why,
-                       "the volume %s is read-only; choose the access mode ReadOnlyMany, or run "
-                       "qbd volume set %s read-only off%s",
-                       name, name, in->cluster.option);
+        return why_set(
+            &in->why, "the volume %s is read-only; choose the access mode ReadOnlyMany, or run %s",
+            name, cluster_command(&in->cluster, "qbd volume set %s read-only off", name).s);
 
     c->is_share = !c->is_block && strcmp(c->access_mode, "ReadWriteMany") == 0;
     return 0;
@@ -218,9 +217,10 @@ static const char *find_user(const struct claim *c)
 
 static int check_volume(struct invocation *in, const struct claim *c)
 {
-    const char *name = c->volume_name, *option = in->cluster.option, *user = find_user(c);
+    const char *name = c->volume_name, *user = find_user(c);
     if (json_count(c->volume, "size_bytes") == 0)
-        return why_set(&in->why, "no disk reports the volume %s; see qbd status%s", name, option);
+        return why_set(&in->why, "no disk reports the volume %s; see %s", name,
+                       cluster_command(&in->cluster, "qbd status").s);
     if (json_flag(c->volume, "secondary"))
         return why_set(&in->why,
                        "the volume %s is the secondary of a mirror; run qbd mirror promote first, "

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/parse.h"
 #include "tools/backup/known_targets.h"
 #include "tools/backup/new_target.h"
@@ -133,10 +134,9 @@ static int set_template(struct invocation *in, const char *name, json_t *request
     snprintf(path, sizeof path, "/v1/schedule-templates/%s", name);
     json_t *reply = put_settings(in, request, path);
     int n = (int)json_number_or(reply, "volumes", 0);
-    return output_result(in, reply,
-                         "set the template %s, which %d volume%s; a new volume gets it with qbd "
-                         "volume create --schedule %s",
-                         name, n, n == 1 ? " follows" : "s follow", name);
+    return output_result(
+        in, reply, "set the template %s, which %d volume%s; a new volume gets it with %s", name, n,
+        n == 1 ? " follows" : "s follow", shell_command("qbd volume create --schedule %s", name).s);
 }
 
 static int set_schedule(struct invocation *in)
@@ -169,12 +169,12 @@ static int set_schedule(struct invocation *in)
         snprintf(backups, sizeof backups, ", and %d as backups in %s",
                  (int)json_number_or(reply, "keep_backups", 0), json_text_or(reply, "target", ""));
 
-    return output_result(
-        in, reply,
-        "the schedule %s takes a snapshot of %s every %s, and keeps the newest %s%s; the next "
-        "regular run is at %s, and qbd schedule list%s shows the results",
-        name, in->argument[0], json_text_or(reply, "every", ""), in->option[VERB_KEEP], backups,
-        json_text_or(reply, "next_at", ""), in->cluster.option);
+    return output_result(in, reply,
+                         "the schedule %s takes a snapshot of %s every %s, and keeps the newest "
+                         "%s%s; the next regular run is at %s, and %s shows the results",
+                         name, in->argument[0], json_text_or(reply, "every", ""),
+                         in->option[VERB_KEEP], backups, json_text_or(reply, "next_at", ""),
+                         cluster_command(&in->cluster, "qbd schedule list").s);
 }
 
 int schedule_follow_template(struct invocation *in, const char *volume, const char *template)
@@ -192,14 +192,13 @@ int schedule_follow_template(struct invocation *in, const char *volume, const ch
     size_t i;
     json_array_foreach(reply ? all : NULL, i, other)
         if (!json_text_is(other, "name", template) && !json_flag(other, "by_default"))
-            fprintf(stderr,
-                    "%s: warning: the schedule %s also continues; qbd schedule delete %s --name "
-                    "%s%s ends it\n",
-                    in->name, json_text(other, "name"), volume, json_text(other, "name"),
-                    in->cluster.option);
-    return output_result(in, reply,
-                         "%s follows the template %s; qbd schedule list%s shows its runs", volume,
-                         template, in->cluster.option);
+            fprintf(stderr, "%s: warning: the schedule %s also continues; %s ends it\n", in->name,
+                    json_text(other, "name"),
+                    cluster_command(&in->cluster, "qbd schedule delete %s --name %s", volume,
+                                    json_text(other, "name"))
+                        .s);
+    return output_result(in, reply, "%s follows the template %s; %s shows its runs", volume,
+                         template, cluster_command(&in->cluster, "qbd schedule list").s);
 }
 
 static int list_templates(struct invocation *in)
@@ -268,9 +267,9 @@ static int delete_schedule(struct invocation *in)
     for (size_t i = 1; i < json_array_size(ids); i++)
         if (!json_has_text(json_object_get(old, "volume_ids"),
                            json_string_value(json_array_get(ids, i))))
-            return why_set(&in->why,
-                           "the volumes %s do not share the schedule %s; see qbd schedule list%s",
-                           in->argument[0], name, in->cluster.option);
+            return why_set(&in->why, "the volumes %s do not share the schedule %s; see %s",
+                           in->argument[0], name,
+                           cluster_command(&in->cluster, "qbd schedule list").s);
 
     return output_result(
         in, reduction_call(in, NULL, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name),

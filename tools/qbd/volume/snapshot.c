@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <time.h>
 
+#include "base/process/shell.h"
 #include "base/util/parse.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
@@ -35,20 +36,18 @@ static int create_snapshot(struct invocation *in)
     if (!volumes)
         return -1;
 
-    outcome_if_interrupted("the snapshot may still be taken; see qbd snapshot list %s",
-                           list.name[0]);
+    outcome_if_interrupted("the snapshot may still be taken; see %s",
+                           shell_command("qbd snapshot list %s", list.name[0]).s);
     json_auto_t *snapshots = take_snapshots(in, volumes, list.snapshot);
 
     if (!snapshots && verb_outcome_is_unknown(in) && list.n > 1)
-        return why_append(
-            &in->why,
-            "some volumes may have the snapshot, so first run qbd snapshot delete %s@%s%s",
-            volume_list_text(&list, 0).s, list.snapshot, in->cluster.option);
+        return why_append(&in->why, "some volumes may have the snapshot, so first run %s",
+                          cluster_command(&in->cluster, "qbd snapshot delete %s@%s",
+                                          volume_list_text(&list, 0).s, list.snapshot)
+                              .s);
     if (!snapshots && verb_outcome_is_unknown(in))
-        return why_append(&in->why,
-                          "the snapshot may still be taken, without a freeze; see qbd snapshot "
-                          "list %s%s",
-                          list.name[0], in->cluster.option);
+        return why_append(&in->why, "the snapshot may still be taken, without a freeze; see %s",
+                          cluster_command(&in->cluster, "qbd snapshot list %s", list.name[0]).s);
     if (!snapshots)
         return why_append(&in->why, "nothing was changed");
 

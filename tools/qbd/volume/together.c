@@ -123,8 +123,8 @@ static json_t *start_job(struct invocation *in, const char *path, json_t *body, 
     if (strstr(in->why.text, API_NO_ROUTE))
         why_set(&in->why,
                 "the leading manager is too old for this command; install this version on all "
-                "storage hosts, and run `qbd cluster upgrade%s`",
-                in->cluster.option);
+                "storage hosts, and run `%s`",
+                cluster_command(&in->cluster, "qbd cluster upgrade").s);
     why_append(&in->why, verb_outcome_is_unknown(in)
                              ? "the job may have begun; qbd events shows that, and its outcome"
                              : "nothing was changed");

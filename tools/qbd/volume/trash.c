@@ -33,12 +33,12 @@ static json_t *find_entry(struct invocation *in, const char *name)
 
     if (n > 1)
         why_set(&in->why,
-                "the trash has %zu volumes that were named %s; choose an entry of qbd trash "
-                "list%s, such as %s",
-                n, name, in->cluster.option, output_text(found, "name"));
+                "the trash has %zu volumes that were named %s; choose an entry of %s, such as %s",
+                n, name, cluster_command(&in->cluster, "qbd trash list").s,
+                output_text(found, "name"));
     else if (all && n == 0)
-        why_set(&in->why, "there is no volume %s in the trash; qbd trash list%s lists it", name,
-                in->cluster.option);
+        why_set(&in->why, "there is no volume %s in the trash; %s lists it", name,
+                cluster_command(&in->cluster, "qbd trash list").s);
     return n == 1 ? found : NULL;
 }
 
@@ -49,11 +49,12 @@ static int check_name_is_clear(struct invocation *in, const char *name)
     size_t i;
     json_array_foreach(all, i, entry)
         if (had_name(entry, name))
-            return why_set(&in->why,
-                           "%s is the name of a live volume and of one in the trash, so nothing "
-                           "was deleted; to destroy the one in the trash, run qbd trash delete "
-                           "%s%s; after that, the name means the live one",
-                           name, output_text(entry, "name"), in->cluster.option);
+            return why_set(
+                &in->why,
+                "%s is the name of a live volume and of one in the trash, so nothing was deleted; "
+                "to destroy the one in the trash, run %s; after that, the name means the live one",
+                name,
+                cluster_command(&in->cluster, "qbd trash delete %s", output_text(entry, "name")).s);
     return all ? 0 : -1;
 }
 
@@ -70,8 +71,9 @@ static json_t *find_deletable(struct invocation *in, const char *name)
     bool is_in_trash = json_object_get(volume, "trash");
     bool is_final = in->option[VERB_NOW] || in->option[VERB_FORCE];
     if (is_in_trash && !is_final) {
-        why_set(&in->why, "%s is already in the trash; qbd trash delete %s%s destroys it", name,
-                output_text(volume, "name"), in->cluster.option);
+        why_set(
+            &in->why, "%s is already in the trash; %s destroys it", name,
+            cluster_command(&in->cluster, "qbd trash delete %s", output_text(volume, "name")).s);
         return NULL;
     }
 
@@ -141,9 +143,9 @@ static int delete_one(struct invocation *in, const char *name, json_t *volume)
     output_warnings(in->name, reply);
     if (keep_s > 0)
         return output_result(in, reply,
-                             "deleted the volume %s; within %s, qbd volume undelete %s%s brings it "
-                             "back from the trash",
-                             name, output_duration(keep_s * NS_PER_S).s, name, in->cluster.option);
+                             "deleted the volume %s; within %s, %s brings it back from the trash",
+                             name, output_duration(keep_s * NS_PER_S).s,
+                             cluster_command(&in->cluster, "qbd volume undelete %s", name).s);
     if (json_is_true(json_object_get(reply, "deferred")))
         return output_result(in, reply, "hid the volume %s; it is freed with its last clone", name);
     return output_result(in, reply, "deleted the volume %s", name);
@@ -192,8 +194,9 @@ int trash_undelete(struct invocation *in)
     json_t *volume = verb_call(in, "POST", json_pack("{ss*}", "name", name),
                                "/v1/volumes/%s/undelete", output_text(entry, "id"));
     if (!volume && !name && strcmp(in->cluster.api.code, "name_taken") == 0)
-        return why_append(&in->why, "run qbd volume undelete %s NEW%s", in->argument[0],
-                          in->cluster.option);
+        return why_append(
+            &in->why, "run %s",
+            cluster_command(&in->cluster, "qbd volume undelete %s NEW", in->argument[0]).s);
     return output_result(in, volume, "the volume %s is back, with its snapshots and schedules",
                          output_text(volume, "name"));
 }
@@ -242,10 +245,9 @@ static int empty_trash(struct invocation *in)
     }
 
     if (n_left > 0)
-        return why_set(&in->why,
-                       "%zu of the %zu entries may be left; if the disks of one are lost, run qbd "
-                       "volume delete ENTRY --force%s",
-                       n_left, n, in->cluster.option);
+        return why_set(
+            &in->why, "%zu of the %zu entries may be left; if the disks of one are lost, run %s",
+            n_left, n, cluster_command(&in->cluster, "qbd volume delete ENTRY --force").s);
     return 0;
 }
 

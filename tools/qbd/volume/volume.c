@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/process/shell.h"
 #include "base/proto/client_list.h"
 #include "base/proto/table.h"
 #include "base/util/must.h"
@@ -109,9 +110,9 @@ static int await_growth(struct invocation *in, json_t *volume, uint64_t bytes)
     while (found && attachment_has_device(&in->cluster, &a) &&
            nbd_device_size_bytes(a.index) < bytes) {
         if (clock_now_ms() > until_ms)
-            return why_set(
-                &in->why, "%s has %s now, but its device %s has not grown; see qbd doctor%s",
-                in->argument[0], units_size(bytes).s, attachment_device(&a).s, in->cluster.option);
+            return why_set(&in->why, "%s has %s now, but its device %s has not grown; see %s",
+                           in->argument[0], units_size(bytes).s, attachment_device(&a).s,
+                           cluster_command(&in->cluster, "qbd doctor").s);
         clock_sleep_ms(50);
     }
     return 0;
@@ -181,13 +182,17 @@ static int try_resize(struct invocation *in)
     output_warnings(in->name, volume);
 
     /* Repeating a relative size could grow the volume twice, so the advice has the absolute one. */
-    if (!volume && verb_outcome_is_unknown(in))
-        return why_append(&in->why,
-                          "%sthis command is safe to repeat: qbd volume resize %s %" PRIu64 "%s%s",
+    if (!volume && verb_outcome_is_unknown(in)) {
+        struct shell_command again =
+            cluster_command(&in->cluster, "qbd volume resize %s %" PRIu64, name, bytes);
+        if (shrink)
+            shell_append(&again, " --shrink --yes");
+        return why_append(&in->why, "%sthis command is safe to repeat: %s",
                           relative ? "do not repeat the relative size; "
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
-                          name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
+                          again.s);
+    }
 
     bytes = max_u64(bytes, json_count(volume, "size_bytes")); /* A code needs whole stripes. */
     if (volume && in->option[VERB_WAIT] && await_growth(in, volume, bytes) < 0)
@@ -626,8 +631,8 @@ static int delete_orphan(struct invocation *in)
                              "deleted the orphan %s", id);
     }
 
-    return why_set(&in->why, "there is no orphan with the id %s; qbd orphan list%s lists them", id,
-                   in->cluster.option);
+    return why_set(&in->why, "there is no orphan with the id %s; %s lists them", id,
+                   cluster_command(&in->cluster, "qbd orphan list").s);
 }
 
 int command_orphan(int argc, char **argv)

@@ -1,0 +1,55 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A real shell turns a printed command back into the texts that it was built from. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/process/shell.h"
+#include "base/util/text.h"
+#include "tests/lib/test.h"
+
+static void expect_one_word(const char *text)
+{
+    struct shell_command command = shell_command("printf %s %s", "[%s]", text);
+    for (const char *c = command.s; *c; c++)
+        assert_false(text_is_control(*c) || *c == '`');
+
+    /* The variable keeps the shell of popen() from reading the command. */
+    char expected[256], found[256] = "";
+    assert_int_equal(setenv("COMMAND", command.s, true), 0);
+    FILE *output = popen("bash -c \"$COMMAND\"", "r");
+    assert_non_null(output);
+    assert_true(fread(found, 1, sizeof found - 1, output) > 0);
+    assert_int_equal(pclose(output), 0);
+
+    snprintf(expected, sizeof expected, "[%s]", text);
+    assert_string_equal(found, expected);
+}
+
+TEST(each_text_stays_one_word)
+{
+    static const char *const texts[] = {"",        "a b",  "$(echo ran)", "`echo ran`", "it's",
+                                        "'; ls '", "~",    "#a",          "{a,b}",      "*",
+                                        "a\nb",    "a\\'", "[::1]:7400",  "größe"};
+    for (size_t i = 0; i < ARRAY_LEN(texts); i++)
+        expect_one_word(texts[i]);
+
+    for (int c = 1; c < 128; c++)
+        expect_one_word((char[]){'a', (char)c, 'b', '\0'});
+}
+
+TEST(names_and_plain_paths_have_no_quotes)
+{
+    struct shell_command command = shell_command("qbd volume clone %s@%s", "db-1,wal_2", "v1.0");
+    shell_append(&command, " --size %" PRIu64 "M --dir %s", UINT64_C(64), "/srv/qbd");
+    assert_string_equal(command.s, "qbd volume clone db-1,wal_2@v1.0 --size 64M --dir /srv/qbd");
+}
+
+TEST(a_text_that_does_not_fit_is_not_cut)
+{
+    char path[2 * SHELL_COMMAND_BYTES] = "";
+    for (const char *c = "a '"; *c; c++) {
+        memset(path, *c, sizeof path - 1);
+        assert_string_equal(shell_command("wipefs %s --all", path).s, "wipefs ... --all");
+    }
+}
