@@ -2,42 +2,19 @@
 """The example playbook sets up three hosts with ten volumes, and its second run changes nothing."""
 import json
 import os
-import re
-import shutil
-import sys
 from pathlib import Path
 
-from hosts import SMALL, Host
-from qbdtest import BIN, SKIPPED, main, require, run
-
-PLAYBOOK = Path(__file__).resolve().parents[3] / "tools/packaging/ansible/qbd.yml"
-
-
-def describe(t, host):
-    """Ansible runs its modules through this interpreter, which selects the host."""
-    interpreter = Path(t.path(f"{host.name}-python"))
-    interpreter.write_text(
-        f'#!/bin/sh\nQBD_ROOT={host.dir} PATH={BIN}:$PATH exec {sys.executable} "$@"\n'
-    )
-    interpreter.chmod(0o755)
-    return {
-        "ansible_connection": "local",
-        "ansible_python_interpreter": str(interpreter),
-        "qbd_drives": [host.disk()],
-        "qbd_host_options": ["--no-systemd", "--address", host.address],
-        "qbd_disk_options": SMALL,
-    }
+from hosts import Host
+from playbook import count_changes, describe, play, require_ansible, system_log
+from qbdtest import main, require
 
 
-def play(t, group, *options, check=True):
-    """Returns the number of changes."""
-    Path(t.path("inventory.json")).write_text(json.dumps({"qbd": group}))
-    own = {"ANSIBLE_HOME": t.path("ansible"), "ANSIBLE_REMOTE_TMP": t.path("ansible/remote")}
-    argv = ["ansible-playbook", "-i", t.path("inventory.json"), str(PLAYBOOK), *options]
-    result = run(argv, env=os.environ | own | {"LC_ALL": "C.UTF-8"}, timeout=600, check=False)
-    require((result.returncode == 0) == check, f"{result.stdout}\n{result.stderr}")
-    require("the password" not in result.stdout, "the output has a password")
-    return sum(map(int, re.findall(r" changed=(\d+)", result.stdout)))
+def changes(t, group):
+    output = play(t, group)
+    for place, text in ("the output", output), ("the system log", system_log(t)):
+        require("the password" not in text, f"{place} has a password")
+        require("qbd1-" not in text, f"{place} has a token")
+    return count_changes(output)
 
 
 def scenario(t):
@@ -53,22 +30,25 @@ def scenario(t):
     play(t, group, "--limit", "b", check=False)
     require(not os.path.exists(b.dir), "a run for one host has founded a cluster")
 
-    require(play(t, group) > 0, "the first run reports no change")
+    require(changes(t, group) > 0, "the first run reports no change")
     made = c.json("volume", "list")
     require([v["name"] for v in made] == sorted(volumes), f"the volumes are {made}")
     require(len(a.json("disk", "list")) == 3, "each host has a disk")
     require([u["name"] for u in a.json("user", "list")] == ["alice"], "the user is missing")
 
     tokens = a.json("cluster", "token", "--list")
-    require(play(t, group) == 0, "the second run reports a change")
+    require(changes(t, group) == 0, "the second run reports a change")
     require(a.json("cluster", "token", "--list") == tokens, "the second run has created a token")
 
     group["hosts"]["a"]["qbd_drives"].insert(0, a.disk(2))
-    require(play(t, group) == 1, "a further drive is one change")
+    require(changes(t, group) == 1, "a further drive is one change")
     require(len(a.json("disk", "list")) == 4, "the further drive is missing")
 
+    # The tasks with a secret hide their results, but not their errors.
+    group["vars"]["qbd_passwords"]["no name"] = "the password"
+    output = play(t, group, check=False)
+    require("qbd user add: " in output and "the password" not in output, output)
 
-if not shutil.which("ansible-playbook"):
-    print("SKIP: it needs the package ansible-core")
-    sys.exit(SKIPPED)
+
+require_ansible()
 main(scenario)

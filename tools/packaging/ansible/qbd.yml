@@ -60,6 +60,15 @@
       when: inventory_hostname == first and members | length < 2
       register: founding
       changed_when: "'nothing was changed' not in founding.stdout"
+      failed_when: false
+      no_log: true  # The output has a token.
+
+    - name: Check the founding
+      ansible.builtin.assert:
+        that: founding.rc | default(1) == 0
+        fail_msg: "{{ founding.stderr | default('qbd cluster init has not run') }}"
+        quiet: true
+      when: founding is not skipped
 
     - name: List the hosts of the cluster
       ansible.builtin.command: qbd host list --json
@@ -79,6 +88,8 @@
           register: token
           changed_when: true
           no_log: true
+        # Without no_log, Ansible writes the input of a command to the host's system log. With it,
+        # Ansible hides the error too, so a second task shows that.
         - name: Join with the token
           ansible.builtin.command:
             argv: "{{ ['qbd', 'cluster', 'join', '-'] + host_arguments + disk_arguments }}"
@@ -86,6 +97,13 @@
           throttle: 1
           register: joining
           changed_when: "'nothing was changed' not in joining.stdout"
+          failed_when: false
+          no_log: true
+        - name: Check the join
+          ansible.builtin.assert:
+            that: joining.rc | default(1) == 0
+            fail_msg: "{{ joining.stderr | default('qbd cluster join has not run') }}"
+            quiet: true
 
     - name: Add the drives
       ansible.builtin.command:
@@ -110,3 +128,14 @@
       when: inventory_hostname == first
       register: user
       changed_when: user.rc == 0 and (user.stdout | from_json).changed
+      failed_when: false
+      no_log: true
+
+    - name: Check the operators
+      ansible.builtin.assert:
+        that: failures | length == 0
+        fail_msg: "{{ failures | map(attribute='stderr') | join(' ') }}"
+        quiet: true
+      vars:
+        failures: "{{ user.results | default([]) | rejectattr('rc', 'eq', 0) | list }}"
+      when: inventory_hostname == first
