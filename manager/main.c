@@ -8,6 +8,7 @@
 #include "base/daemon/node.h"
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
+#include "base/tls/keyring.h"
 #include "base/uring/uring.h"
 #include "base/uring/clock.h"
 #include "manager/manager.h"
@@ -25,6 +26,7 @@ struct daemon {
     struct copy_file copy_file;
     struct manager *manager;
     struct pki_authority authority;
+    struct keyring keyring;
     struct http_options http;
     struct https_web web;
     const char *web_listen;
@@ -101,6 +103,11 @@ static void load_authority(struct daemon *d)
     if (pki_authority_load(dir, &d->authority, &why) < 0)
         log_warning("%s; this manager renews no certificate, and no host can join while it leads",
                     why.text);
+
+    if (keyring_load(dir, d->common.state, d->authority.key, &d->keyring, &why) < 0)
+        log_warning("%s; correct that and restart this manager, or it may lose the key that opens "
+                    "the tokens of other sites",
+                    why.text);
 }
 
 /* The cluster needs its manager even while the management network is down. */
@@ -170,6 +177,7 @@ static int start(struct daemon *d, struct why *why)
 
     struct manager_options mo = {.book = n->book,
                                  .authority = d->authority,
+                                 .keyring = &d->keyring,
                                  .tls = n->tls.tls,
                                  .self = n->config.node,
                                  .listen = n->listen,

@@ -10,6 +10,7 @@
 #include "manager/config/keeper.h"
 #include "manager/jobs/rollback.h"
 #include "manager/listener.h"
+#include "manager/mirror/site_token.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/claims.h"
 #include "manager/schedule/default_schedule.h"
@@ -47,6 +48,7 @@ static void on_tick(struct manager *m)
     list_jobs_tick(m);
     rollback_announce_ends(m);
     claims_tick(m);
+    site_token_tick(m);
     mirrors_tick(m->mirrors);
     admission_tick(m);
     restart_tick(m);
@@ -75,6 +77,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .book = o->book,
                           .tls = o->tls,
                           .authority = o->authority,
+                          .keyring = o->keyring,
                           .routes = routes,
                           .self = o->self,
                           .timing = with_defaults(o->timing),

@@ -14,6 +14,7 @@
 #include "manager/plan/plan.h"
 
 struct copy_store;
+struct keyring;
 struct launcher;
 
 struct manager_options {
@@ -22,6 +23,7 @@ struct manager_options {
     struct tls *tls; /* NULL selects plain text. */
     /* The cluster's CA. Its texts are not copied. If they are NULL, no host can join or renew. */
     struct pki_authority authority;
+    const struct keyring *keyring; /* It must outlive the manager, and may have no key. */
     struct node self;
     const char *listen; /* For the wire protocol. NULL selects self.address. */
     struct manager_timing timing;

@@ -22,6 +22,7 @@
 #include "base/util/thread.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
+#include "replica/export/erase_command.h"
 #include "replica/export/export_command.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
@@ -29,12 +30,22 @@
 #define SCRUB_INTERVAL_NS (86400 * NS_PER_S)
 #define FAILURE_RECORD_WAIT_MS 2000u
 #define ORIGIN_LEVEL 3u /* At this format level, all disks record the origin of their files. */
+#define EXIT_KEPT 3     /* `erase` has changed nothing, because the disk may have a replica. */
 #define FAILURES_MAX 3
 #define FAILURES_WINDOW_S 600
 
-enum verb { VERB_RUN, VERB_FORMAT, VERB_INSPECT, VERB_GROW, VERB_QUARANTINE, VERB_EXPORT, VERBS };
-static const char *const verb_names[VERBS] = {"",     "format",     "inspect",
-                                              "grow", "quarantine", "export"};
+enum verb {
+    VERB_RUN,
+    VERB_FORMAT,
+    VERB_INSPECT,
+    VERB_GROW,
+    VERB_QUARANTINE,
+    VERB_ERASE,
+    VERB_EXPORT,
+    VERBS
+};
+static const char *const verb_names[VERBS] = {"",           "format", "inspect", "grow",
+                                              "quarantine", "erase",  "export"};
 
 struct arguments {
     enum verb verb;
@@ -116,7 +127,8 @@ static const struct option_row options[] = {
      .uuid = &given.cluster, .flag = &given.have_cluster},
     {"identity", "UUID",
      "Set the new disk's identity (for format; default: random). Never reuse the identity of "
-     "another disk, even a lost disk: doing so can lose acknowledged writes",
+     "another disk, even a lost disk: doing so can lose acknowledged writes. For erase, it is "
+     "required and must be that of the disk",
      .uuid = &given.identity, .flag = &given.have_identity},
     {"shards", "N",
      "Create N shards, so that the replica can use N threads. Each shard has its own write-ahead "
@@ -141,13 +153,15 @@ static struct arguments parse_command_line(int argc, char **argv)
 {
     struct command_line line = {
         .options = options,
-        .arguments = "[format|inspect|grow|quarantine]\nexport VOLUME[@SNAPSHOT] IMAGE DIR...",
+        .arguments =
+            "[format|inspect|grow|quarantine|erase]\nexport VOLUME[@SNAPSHOT] IMAGE DIR...",
         .arguments_max = OPTIONS_ANY_ARGUMENTS,
         .help = "Run a qbd replica, which stores volumes on one disk. With `format`, create the "
                 "data directory and print its identity. With `export`, write a raw image of a "
                 "volume from the data directories of stopped disks. The other verbs are steps of "
                 "qbd disk adopt and qbd disk grow: `inspect` describes the directory, `grow` "
-                "raises its capacity, and `quarantine` gives it a new identity."};
+                "raises its capacity, and `quarantine` gives it a new identity. With `erase`, "
+                "overwrite and delete the files of a removed disk that has no replica."};
     char **words = daemon_parse_options(line, argc, argv, &given.common);
 
     const char *verb = words[0];
@@ -176,6 +190,8 @@ static struct arguments parse_command_line(int argc, char **argv)
         options_fail("--dir and --name are required for format");
     if (given.verb == VERB_FORMAT && !given.have_cluster)
         options_fail("--cluster is required for format");
+    if (given.verb == VERB_ERASE && !given.have_identity)
+        options_fail("--identity is required for erase; qbd-replica inspect shows it");
     if (given.verb != VERB_FORMAT && given.allows_volatile)
         options_fail("--allow-volatile is only for format");
     if (verb && !given.dir)
@@ -692,15 +708,46 @@ static int print_superblock(const struct superblock *sb)
     return json_dumpf(json, stdout, 0) < 0 || puts("") < 0 || fflush(stdout) != 0;
 }
 
-/* Runs format, inspect, grow or quarantine. Returns the exit status. */
-static int run_verb(struct arguments *a)
+static int run_erase(const struct arguments *a, struct reactor *r, const struct superblock *sb)
+{
+    struct why why;
+    if (!uuid_equal(&a->identity, &sb->identity)) {
+        fprintf(stderr, "qbd-replica: %s holds %s, which has another identity; check the mount\n",
+                a->dir, sb->name);
+        return 1;
+    }
+
+    int err = erase_command_run(r, a->dir, sb, &why);
+    if (err)
+        fprintf(stderr, "qbd-replica: %s\n", why.text);
+    return err == -ENOTEMPTY ? EXIT_KEPT : err != 0;
+}
+
+static int change_disk(const struct arguments *a, struct reactor *r, const struct superblock *sb,
+                       struct why *why)
 {
     struct datadir d;
+    if (a->verb == VERB_QUARANTINE && erase_command_has_begun(a->dir, sb))
+        return erase_command_renew(r, a->dir, sb, why) < 0 ? -1 : 0;
+
+    if (datadir_open(&r, 1, a->dir, &sb->cluster, sb->name, &d, why) < 0)
+        return -1;
+    int err = a->verb == VERB_GROW ? datadir_grow(&d, a->dir, a->geometry.capacity_bytes, why)
+                                   : datadir_quarantine(&d, a->dir, why);
+    datadir_close(&d);
+    return err;
+}
+
+/* Runs any verb but export. Returns the exit status. */
+static int run_verb(struct arguments *a)
+{
     struct superblock sb;
     struct why why;
     const char *uring_why;
     struct reactor *r;
-    struct uring_options uo = {.arena_limit_bytes = SIZING_REPLICA_MIN_BYTES};
+    /* An erasure replays the logs, as an export does. */
+    struct uring_options uo = {.arena_limit_bytes =
+                                   a->verb == VERB_ERASE ? UINT64_MAX : SIZING_REPLICA_MIN_BYTES};
 
     if (a->verb != VERB_FORMAT && !datadir_peek(a->dir, &sb)) {
         fprintf(stderr, "qbd-replica: %s has no usable superblock; check the mount\n", a->dir);
@@ -715,14 +762,10 @@ static int run_verb(struct arguments *a)
     }
     if (a->verb == VERB_FORMAT)
         return run_format(a, r);
+    if (a->verb == VERB_ERASE)
+        return run_erase(a, r, &sb);
 
-    int err = datadir_open(&r, 1, a->dir, &sb.cluster, sb.name, &d, &why);
-    if (!err) {
-        err = a->verb == VERB_GROW ? datadir_grow(&d, a->dir, a->geometry.capacity_bytes, &why)
-                                   : datadir_quarantine(&d, a->dir, &why);
-        datadir_close(&d);
-    }
-
+    int err = change_disk(a, r, &sb, &why);
     if (err)
         fprintf(stderr, "qbd-replica: %s\n", why.text);
     return err != 0;

@@ -5,7 +5,8 @@ as host-1-disk2. After you add a disk, the manager moves volumes to it by itself
 
 If you give an empty drive, qbd makes an ext4 file system on it, mounts it in _/srv/qbd-drives_, and
 lists it in _/etc/fstab_. It refuses a drive that has a signature or a user. After the removal of
-the disk, *qbd cluster start* on its host unmounts the drive.
+the disk, *qbd cluster start* on its host unmounts the drive. It first erases the disk, if that was
+drained and has no replica.
 
 A drain copies each replica before it removes the original, so the redundancy never falls. For a
 disk that no longer works, use *qbd-rebuild*(8) instead. *qbd disk drain --cancel* also makes the

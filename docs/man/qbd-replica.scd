@@ -40,6 +40,16 @@ possible.
 The exit status is 0 for a complete image, 3 for an image with listed ranges, 1 if there is no
 image, and 2 for a wrong command line.
 
+# ERASE
+
+*qbd-replica erase --dir* _DIR_ *--identity* _UUID_ overwrites and deletes the files of a stopped
+disk, except for its superblock. *qbd cluster start* runs it for a disk that was drained and
+removed. Run it yourself only for a disk of a removed host, and then run *fstrim*(8).
+*qbd-replica inspect --dir* _DIR_ shows the identity.
+
+It changes nothing and exits with 3 if the disk has a replica, even a former or a quarantined one,
+or if damage could hide one. It is safe to repeat after an interruption.
+
 # SIGNALS
 
 *SIGTERM*, *SIGINT*

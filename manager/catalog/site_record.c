@@ -5,6 +5,7 @@
 const struct field site_record_fields[] = {
     {FIELD("key", site_record, name)},
     {FIELD("token", site_record, token)},
+    {FIELD("sealed_secret", site_record, sealed_secret)},
     {FIELD("addresses", site_record, addresses)},
     {FIELD("rate_bytes", site_record, rate_bytes)},
     {FIELD_AS(FIELD_JSON_OBJECT, "saved_names", site_record, saved_names)},

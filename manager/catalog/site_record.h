@@ -10,8 +10,10 @@
 
 struct site_record {
     bool exists;
-    const char *name;      /* The key. */
-    const char *token;     /* The other site has issued it (base/api/join_token.h). */
+    const char *name;  /* The key. */
+    const char *token; /* The other site has issued it (base/api/join_token.h). */
+    /* Unless it is "", the token has zeroes for its secret (manager/mirror/site_token.h). */
+    const char *sealed_secret;
     const char *addresses; /* Separated by commas. They replace those in the token. */
     uint64_t rate_bytes;   /* The limit for the rounds in each second, or 0. */
     /* The last answers of the name server for its managers (base/uring/name_cache.h), or NULL. A

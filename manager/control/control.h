@@ -297,6 +297,7 @@ struct manager {
     bool founding;
     const struct api_route *routes; /* The last one has no path. */
     struct pki_authority authority; /* As in struct manager_options. */
+    const struct keyring *keyring;  /* Likewise. */
     json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
     struct leftovers leftovers;
     struct host_reports host_reports;

@@ -119,6 +119,7 @@ struct health_input {
     uint32_t n_verifying; /* The former members that only wait for a verification. */
     uint32_t n_orphans, n_orphan_pins;
     struct mirror_statuses mirrors;
+    const char **unreadable_sites; /* NULL, or as from site_token_list_unreadable(). */
     json_t *schedules; /* An array of SCHEDULE (openapi.json), whose figures the metrics pass on. */
     bool knows_schedules; /* The next four fields are set. */
     uint32_t n_schedules;

@@ -46,8 +46,21 @@ static const char *first_paused(const struct mirror_status *m)
     return NULL;
 }
 
+static void check_sites(const struct health_input *in, struct problems *p)
+{
+    for (const char **site = in->unreadable_sites; site && *site; site++)
+        problems_add(p, HEALTH_WARNING, "site_token_unreadable", *site,
+                     DO_CREATE_SITE_TOKEN " at the other site, and " DO_ADD_A_SITE
+                                          " here with that token. A forced promotion needs none.",
+                     "the leader lacks the key that opens the token of site %s, as after the loss "
+                     "of all managers, so this site cannot fetch from there",
+                     *site);
+}
+
 void health_check_mirrors(const struct health_input *in, struct problems *p)
 {
+    check_sites(in, p);
+
     for (size_t i = 0; i < in->mirrors.n; i++) {
         const struct mirror_status *m = &in->mirrors.at[i];
         struct mirror_name list = mirror_status_name(m);

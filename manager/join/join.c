@@ -13,6 +13,7 @@
 #include "base/api/join_token.h"
 #include "base/rpc/principal.h"
 #include "base/log/log.h"
+#include "base/tls/keyring.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "manager/control/control.h"
@@ -416,12 +417,15 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
     const char *role = manages ? "manager" : json_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
              entry->name, token_id);
-    principals_announce_and_reply(
-        rq, entry->name, 200,
-        json_pack("{s:s, s:o, s:o, s:s*, s:s*, s:o*}", "role", role, "certificate",
-                  json_copy(certificate), "book", book_to_json(m->book), "authority_key",
-                  manages && !has_manager(m->book, entry) ? m->authority.key : NULL, "former_key",
-                  a->replaces ? "revoked" : NULL, "removal", removal));
+
+    json_t *reply = json_pack("{s:s, s:o, s:o, s:s*, s:o*}", "role", role, "certificate",
+                              json_copy(certificate), "book", book_to_json(m->book), "former_key",
+                              a->replaces ? "revoked" : NULL, "removal", removal);
+    if (manages && !has_manager(m->book, entry)) {
+        json_put_text(reply, "authority_key", m->authority.key);
+        json_put_text(reply, "sealing_keys", keyring_format(m->keyring).s);
+    }
+    principals_announce_and_reply(rq, entry->name, 200, reply);
 }
 
 void route_join(struct api_request *rq)

@@ -10,6 +10,7 @@
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 #include "manager/mirror/lost_ranges.h"
+#include "manager/mirror/site_token.h"
 #include "manager/schedule/scheduler.h"
 
 #define EVERY_DEFAULT_S 60u
@@ -339,7 +340,9 @@ static void start_run(struct mirrors *all, struct mirror_state *s,
                       const struct mirror_record *record, const struct site_record *site)
 {
     struct manager *m = all->manager;
-    struct why why, variable;
+    char text[JOIN_TOKEN_TEXT_MAX] = "", variable[WHY_MAX];
+    struct join_token token;
+    struct why why;
     bool is_primary = mirror_volumes(m, record).roles == ROLE_BIT(PRIMARY);
 
     s->run = group_key(manager_draw_token(m));
@@ -352,12 +355,14 @@ static void start_run(struct mirrors *all, struct mirror_state *s,
     s->due_ns = s->began_ns + min_u64(mirror_every_s(m, record) * NS_PER_S,
                                       is_primary ? PEER_ROLE_NS / 2 : UINT64_MAX);
 
+    /* A forced promotion runs without a token. */
+    if (site_token_read(m, site, &token))
+        join_token_format(&token, text);
+
     /* Other users of the host can read the arguments of a process, but not its environment. */
-    why_set(&variable, "QBD_SITE=%s %s", site->token, site->addresses);
-    struct launch launch = {.noun = "mirror",
-                            .arguments = {"run", s->run.text},
-                            .variable = variable.text,
-                            .target = ""};
+    snprintf(variable, sizeof variable, "QBD_SITE=%s %s", text, *text ? site->addresses : "");
+    struct launch launch = {
+        .noun = "mirror", .arguments = {"run", s->run.text}, .variable = variable, .target = ""};
     s->child = all->launcher->start(all->launcher, &launch, &why);
     if (!s->child)
         mirror_end_run(all, record, why.text);
@@ -405,7 +410,8 @@ static void consider(struct mirrors *all, struct mirror_state *s, bool has_room)
         manager_wake(m, &all->timer, s->due_ns);
     else if (has_order && !catalog_is_durable(m->term.catalog, MIRROR_KIND, s->key))
         wake(all, POLL_NS);
-    else if (has_order || (site.exists && has_room && wants_round(m, s, &record)))
+    else if (has_order ||
+             (has_room && wants_round(m, s, &record) && site_token_is_usable(m, record.site)))
         start_run(all, s, &record, &site);
 }
 
@@ -620,7 +626,7 @@ static int find_cause(const struct manager *m, const struct mirror_record *recor
                             "force, or delete it");
     if (sends && *record->peer_error)
         return why_set(why, "site %s reports: %s", site, record->peer_error);
-    if (!sends && !site_record_get(m->term.catalog, site).exists)
+    if (!sends && !site_token_is_usable(m, site))
         return why_set(why, "this cluster has no token for site %s; run `qbd site add`", site);
 
     if (!is_behind)
@@ -651,7 +657,7 @@ static void find_way_back_error(const struct manager *m, const struct mirror_rec
 {
     if (roles != ROLE_BIT(PRIMARY) || !record->synced_ms)
         return;
-    if (!site_record_get(m->term.catalog, record->site).exists)
+    if (!site_token_is_usable(m, record->site))
         why_set(why, "this cluster has no token for site %s", record->site);
     else if (record->is_one_way)
         why_set(why, "%s", record->error);

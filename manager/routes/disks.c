@@ -123,11 +123,23 @@ static void unmark(struct operation *op)
         set_mark(op, disk, false);
 }
 
+/* An operator may still need a disk that was declared lost, even if its drain had begun. */
+static bool was_drained(const struct manager *m, const struct inventory_node *disk)
+{
+    struct node_record record = node_record(m, &disk->node.identity);
+    return record.is_draining && !record.is_lost;
+}
+
 static void report(struct operation *op)
 {
     const struct inventory_node *disk = request_disk(op->rq, op->rq->argument, is_lost(op));
-    if (disk)
-        api_reply(op->rq, 200, progress_describe(op->manager, disk, is_lost(op)));
+    if (!disk)
+        return;
+
+    json_t *progress = progress_describe(op->manager, disk, is_lost(op));
+    json_put_flag(progress, "erasable",
+                  inventory_is_removed(disk) && was_drained(op->manager, disk));
+    api_reply(op->rq, 200, progress);
 }
 
 void route_drain_disk(struct api_request *rq)
@@ -268,8 +280,9 @@ static void remove_disk(struct operation *op)
     log_info("disk %s was removed from the cluster", disk->node.name);
     node_remove(op->manager, &disk->node.identity);
     api_reply_when_durable(rq, 200,
-                           json_pack("{so ss}", "id", record_encode_id(&disk->node.identity),
-                                     "name", disk->node.name));
+                           json_pack("{so ss sb}", "id", record_encode_id(&disk->node.identity),
+                                     "name", disk->node.name, "erasable",
+                                     was_drained(op->manager, disk)));
 }
 
 void route_remove_disk(struct api_request *rq)

@@ -384,7 +384,7 @@ static void update_site(struct api_request *rq, const char *name)
     if (!uuid_equal(&old.cluster, &present.cluster) || present.n_keys == 0)
         return;
 
-    /* The token in a listing has no secret, so the stored secret stays. */
+    /* The token in a listing has no secret, so the stored secret stays, sealed or not. */
     memcpy(present.secret, old.secret, sizeof old.secret);
     join_token_format(&present, text);
     site.token = text;

@@ -7,6 +7,7 @@
 #include "base/util/parse.h"
 #include "base/util/uuid.h"
 #include "manager/history/events.h"
+#include "manager/mirror/site_token.h"
 #include "manager/routes/routes.h"
 
 #define TABLES_NS (60 * NS_PER_S) /* A new leader may need this long to read all snapshots. */
@@ -87,6 +88,21 @@ static void restart_mirrors_of(struct api_request *rq, const char *site)
             mirror_restart(rq->manager->mirrors, &record);
 }
 
+/* It ends the request if it returns false. */
+static bool save_site(struct api_request *rq, const char *name, const struct site_record *site,
+                      const struct join_token *token)
+{
+    int err = site_token_save(rq->manager, name, *site, *token);
+    if (err != -ENOKEY)
+        return request_check_stored(rq, err);
+
+    api_fail(rq, 409, "refused",
+             "%s cannot seal the token, because it has no certificate authority; see its log and "
+             "docs/reference/tls.md",
+             rq->manager->self.name);
+    return false;
+}
+
 void route_add_site(struct api_request *rq)
 {
     const char *name, *text;
@@ -101,8 +117,6 @@ void route_add_site(struct api_request *rq)
         return;
 
     struct site_record site = site_record_get(rq->catalog, name);
-    const char *stored = site.token;
-    site.token = text;
     site.addresses = json_string_value(addresses);
 
     /* A site's token must have the keys of that site's managers, and must not be a token for a
@@ -113,10 +127,10 @@ void route_add_site(struct api_request *rq)
                  "?");
     } else if (uuid_equal(&t.cluster, book_cluster(rq->manager->book))) {
         api_fail(rq, 400, "invalid", "this cluster has made the token; add it at the other site");
-    } else if (!join_token_parse(stored, &old) && !uuid_equal(&old.cluster, &t.cluster)) {
+    } else if (!join_token_parse(site.token, &old) && !uuid_equal(&old.cluster, &t.cluster)) {
         api_fail(rq, 409, "name_taken",
                  "site %s is another cluster; to replace it, " DO_REMOVE_SITE " first", name, name);
-    } else if (request_check_stored(rq, site_record_save(rq->catalog, name, &site))) {
+    } else if (save_site(rq, name, &site, &t)) {
         restart_mirrors_of(rq, name);
         reply_site(rq, name);
     }
@@ -622,7 +636,7 @@ static int decide_promotion(struct api_request *rq, struct selection *s, struct 
         return set_order(rq, s, ORDER_PROMOTE, why);
 
     /* A planned promotion must ask the other site for the hand-over. */
-    if (!site_record_get(rq->catalog, s->record.site).exists)
+    if (!site_token_is_usable(rq->manager, s->record.site))
         return why_set(why, "this cluster cannot ask the other site; " DO_ADD_A_SITE
                             " and " DO_ADD_MIRROR ", or " DO_FORCE);
     if (s->volumes.roles & ROLE_BIT(PRIMARY))

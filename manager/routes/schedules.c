@@ -7,6 +7,7 @@
 #include "base/api/claim.h"
 #include "base/util/must.h"
 #include "manager/config/document.h"
+#include "manager/mirror/site_token.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/default_schedule.h"
 #include "manager/schedule/encryption.h"
@@ -79,7 +80,7 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
 static bool mirror_is_known_to_work(const struct manager *m, const struct mirror_record *record,
                                     uint64_t since_s)
 {
-    bool has_site = site_record_get(m->term.catalog, record->site).exists;
+    bool has_site = site_token_is_usable(m, record->site);
     if (!has_site || *record->error)
         return false;
 

@@ -10,6 +10,7 @@
 #include "manager/control/evidence.h"
 #include "manager/control/control.h"
 #include "manager/mirror/mirrors.h"
+#include "manager/mirror/site_token.h"
 #include "manager/jobs/backup_job.h"
 #include "manager/jobs/rollback.h"
 #include "manager/watch/watch.h"
@@ -307,7 +308,9 @@ json_t *overview_status(const struct manager *m, const struct overview *v)
 {
     struct health_input in = overview_with_schedules(v);
     in.mirrors = mirrors_judge(m->mirrors);
+    in.unreadable_sites = site_token_list_unreadable(m);
     json_t *status = health_status(&in);
+    free(in.unreadable_sites);
     free(in.mirrors.at);
     return status;
 }

@@ -9,6 +9,7 @@
 
 #include "base/proto/layout.h"
 #include "base/rpc/hello.h"
+#include "base/tls/keyring.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -500,7 +501,9 @@ static void put_copy(struct copy_store *store, const char *text)
 static int open_manager(struct frontend *f)
 {
     f->copy_store.put = put_copy;
+    static const struct keyring keyring = {.n = 1, .key = {{1}}};
     struct manager_options o = {.book = f->book,
+                                .keyring = &keyring,
                                 .copy_store = &f->copy_store,
                                 .self = *f->manager_node,
                                 .launcher = f->cluster->launcher,

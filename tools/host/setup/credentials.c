@@ -10,6 +10,7 @@
 #include "base/io/error.h"
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
+#include "base/tls/keyring.h"
 #include "base/tls/pki_dir.h"
 #include "base/util/json.h"
 #include "base/log/log.h"
@@ -272,20 +273,30 @@ static json_t *fetch_authority(struct api_client *api, const struct join_token *
     return NULL;
 }
 
+/* A manager of the release before sends no sealing keys, and has sealed nothing. */
+static int save_authority(const struct host *h, const struct pki_authority *authority,
+                          const char *sealing_keys, struct why *why)
+{
+    struct host_path ca = host_path(h, "ca");
+    if (host_make_daemon_dir(h, ca.s, 0700, why) < 0)
+        return -1;
+    if (*sealing_keys && pki_write(ca.s, KEYRING_FILE, sealing_keys, why) < 0)
+        return -1;
+    return pki_authority_save(ca.s, authority, why);
+}
+
 /* Saves the reply to a join: the role, the CA if the host is to run a manager, the address book,
  * and the certificate. */
 static int save_admission(struct host *h, const struct application *a, const char *trusted,
                           json_t *reply, struct why *why)
 {
-    struct host_path ca = host_path(h, "ca");
     struct pki_authority authority = {(char *)json_text_or(reply, "authority_key", NULL),
                                       (char *)trusted};
     TEXT_SET(h->role, json_text_or(reply, "role", ""));
     if (!pki_find_kind(h->role))
         return why_set(why, "the manager has sent an unknown role; install the same build of qbd");
 
-    if (authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
-                          pki_authority_save(ca.s, &authority, why) < 0))
+    if (authority.key && save_authority(h, &authority, json_text(reply, "sealing_keys"), why) < 0)
         return -1;
     if (host_take_book(a->book, json_object_get(reply, "book"), h->dir, why) < 0)
         return -1;

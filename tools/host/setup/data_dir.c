@@ -71,6 +71,29 @@ int data_dir_change(const struct host *h, const char *dir, const char *verb,
     return service_run(h, "qbd-replica", argv, why);
 }
 
+int data_dir_erase(const struct host *h, const char *dir, const struct uuid *identity,
+                   struct why *why)
+{
+    enum { EXIT_KEPT = 3 };
+    char program[PATH_MAX], id[37];
+    const char *argv[] = {program,
+                          "erase",
+                          "--dir",
+                          dir,
+                          "--identity",
+                          uuid_format(identity, id),
+                          h->user[0] ? "--user" : NULL,
+                          h->user,
+                          NULL};
+    if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0)
+        return -1;
+
+    int status = program_run(argv, why);
+    if (status == EXIT_KEPT)
+        return 0;
+    return status == 0 ? 1 : -1;
+}
+
 /* A replica takes its files for restored if their attributes have changed after their last write.
  * A new owner must neither cause that nor hide it. */
 static int give_entry(int fd, const struct stat *st, const struct stat *owner)

@@ -20,6 +20,10 @@ MUST_USE int data_dir_read(const struct host *h, const char *dir, struct data_di
 /* Runs `qbd-replica VERB` on a stopped disk. */
 MUST_USE int data_dir_change(const struct host *h, const char *dir, const char *verb,
                              uint64_t capacity_bytes, struct why *why);
+/* Erases a stopped disk if it has this identity and no replica. Returns 1 if it is erased, 0 with
+ * the reason if it may have a replica, or -1. */
+MUST_USE int data_dir_erase(const struct host *h, const char *dir, const struct uuid *identity,
+                            struct why *why);
 /* Gives all files to the daemons' user, whose ID may differ after a reinstallation. */
 MUST_USE int data_dir_take_over(const struct host *h, const char *dir, struct why *why);
 /* Fails if /etc/fstab has a file system for this absolute path that is not mounted, or if the path

@@ -24,6 +24,7 @@
 #include "tools/host/setup/drive_link.h"
 #include "tools/host/setup/drive_mount.h"
 #include "tools/host/setup/operator_key.h"
+#include "tools/host/setup/release.h"
 
 #define STOP_WAIT_MS 60000u
 #define READY_POLL_MS 50
@@ -449,23 +450,6 @@ static int mount_and_start(const struct host *h, const struct node_config *c, st
     return service_start_node(h, &c->node, why);
 }
 
-static int stop_and_unmount(const struct host *h, const struct node_config *c, struct why *why)
-{
-    struct drive_mount m;
-    struct why cause;
-    if (service_stop_node(h, &c->node, true, why) < 0)
-        return -1;
-
-    if (!drive_mount_find(c->data, &m))
-        return 0;
-    if (drive_mount_remove(&m, &cause) < 0)
-        printf("Warning: cannot release the drive of %s: %s\n", c->node.name, cause.text);
-    else
-        printf("%s has left this host, so its drive is no longer mounted. Its data is kept.\n",
-               c->node.name);
-    return 0;
-}
-
 /* Starts a daemon. A replica that does not start is no failure, and is noted in p->down. */
 static int start_or_note(const struct pass *p, const struct node_config *c, struct why *why)
 {
@@ -489,11 +473,26 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     if (p->fn)
         p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
     else if (removed)
-        p->failed |= stop_and_unmount(p->host, c, why) < 0;
+        p->failed |= service_stop_node(p->host, &c->node, true, why) < 0;
     else if (p->start)
         p->failed |= start_or_note(p, c, why) < 0;
     else
         p->failed |= service_stop_node(p->host, &c->node, false, why) < 0;
+    return 0;
+}
+
+/* An erasure needs the leader and takes time, so it comes after the start of all daemons. A stop
+ * leaves the drive mounted for it, unless the host will never start again. */
+static int release_if_removed(void *user, const struct node_config *c, struct why *why)
+{
+    const struct pass *p = user;
+    if (c->node.role != ROLE_REPLICA || !host_node_has_left(p->book, &c->node))
+        return 0;
+
+    if (book_host_is_removed(p->book, p->host->name))
+        release_drive(c);
+    else if (p->start)
+        release_disk(p->host, p->book, c);
     return 0;
 }
 
@@ -508,6 +507,9 @@ static int visit_all(struct pass p, struct why *why)
         if (visit(&p, &renewer, why) < 0 || host_each_node(p.host, visit, &p, why) < 0)
             p.failed = true;
     }
+
+    if (!p.fn && host_each_node(p.host, release_if_removed, &p, why) < 0)
+        p.failed = true;
 
     book_free(p.book);
     return p.failed ? -1 : 0;

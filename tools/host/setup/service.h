@@ -35,9 +35,10 @@ MUST_USE int service_restart_devices(const struct host *h, struct why *why);
 MUST_USE int service_each(const struct host *h, host_node_fn *fn, void *user, struct why *why);
 /* Waits a few seconds until a storage host has saved the latest removals of disks. */
 void service_await_removals(const struct host *h);
-/* These functions continue after a failure, and report the last one. Both unmount the drives of
- * removed disks for good. The start also replaces dead mounts. A replica that does not start is no
- * failure, and the object `down` maps its name to the cause. */
+/* These functions continue after a failure, and report the last one. Both stop the replicas of
+ * removed disks for good. The start also releases those disks (release.h), and replaces dead
+ * mounts. A replica that does not start is no failure, and the object `down` maps its name to the
+ * cause. */
 MUST_USE int service_start_all(const struct host *h, json_t *down, struct why *why);
 MUST_USE int service_stop_all(const struct host *h, struct why *why);
 /* Does only the part of a start that the drives need: it completes their udev rules, and starts the

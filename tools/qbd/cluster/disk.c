@@ -137,13 +137,14 @@ static int remove_disk(struct invocation *in)
         .basis = verb_basis(in, shown, shown ? "state volumes" : "", "/v1/disks/%s", id),
         .loss = shown ? loss.text : NULL};
 
+    json_t *reply = reduction_call(in, &options, "DELETE", NULL, "/v1/disks/%s%s", id,
+                                   force ? "?force=true" : "");
+    bool is_erasable = json_flag(reply, "erasable") && !in->cluster.local;
     return output_result(
-        in,
-        reduction_call(in, &options, "DELETE", NULL, "/v1/disks/%s%s", id,
-                       force ? "?force=true" : ""),
-        "removed the disk %s; on its host, qbd cluster start stops its replica and releases its "
-        "drive, and qbd disk adopt can bring it back",
-        disk);
+        in, reply, "removed the disk %s; on its host, qbd cluster start stops its replica%s", disk,
+        is_erasable ? ", erases its files if it is empty, and releases its drive"
+                    : " and releases its drive, and qbd disk adopt can bring it "
+                      "back");
 }
 
 int command_disk(int argc, char **argv)

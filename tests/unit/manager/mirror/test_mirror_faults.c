@@ -4,8 +4,10 @@
 
 #include "base/api/join_token.h"
 #include "base/api/mirror_batch.h"
+#include "base/tls/keyring.h"
 #include "base/util/must.h"
 #include "manager/control/control.h"
+#include "manager/mirror/site_token.h"
 #include "tests/lib/manager/mirror_steps.h"
 
 EACH_TEST(WITH(mirror_setup, mirror_teardown));
@@ -94,6 +96,84 @@ TEST(a_primary_warns_if_it_could_not_follow_after_a_switch)
                                           "['x']", "['x:1,y:1']", "['a:1','b:1','c:1','d:1']"};
     for (size_t i = 0; i < ARRAY_LEN(invalid); i++)
         expect_words(refusal_of(A, "PATCH /v1/sites/b {'addresses':%s}", invalid[i]), "HOST:PORT");
+}
+
+static struct manager *leader_at(unsigned site)
+{
+    rig_select(site);
+    return daemon_named(leader())->frontend->manager;
+}
+
+static const struct join_token token_with_secret = {.cluster = {{1}},
+                                                    .secret = "a secret text",
+                                                    .n_managers = 1,
+                                                    .manager = {"192.0.2.2:1"},
+                                                    .n_keys = 1};
+
+static void add_site_a(void)
+{
+    char text[JOIN_TOKEN_TEXT_MAX];
+    join_token_format(&token_with_secret, text);
+    assert_null(refusal_of(B, "POST /v1/sites {'name':'a','token':'%s'}", text));
+}
+
+/* The leader must get the secret, whether the record shows it or not. */
+static void expect_token(bool is_sealed)
+{
+    const struct manager *m = leader_at(B);
+    struct site_record site = site_record_get(m->term.catalog, "a");
+    struct join_token stored, whole;
+    assert_null(join_token_parse(site.token, &stored));
+    assert_string_equal((char *)stored.secret, is_sealed ? "" : "a secret text");
+    assert_true(site_token_read(m, &site, &whole));
+    assert_string_equal((char *)whole.secret, "a secret text");
+}
+
+TEST(a_sealed_token_outlasts_new_managers_at_the_other_site)
+{
+    add_site_a();
+    expect_token(true);
+    run_faults.edit_reply = report_new_manager;
+    must_run_at(B);
+    expect_token(true);
+}
+
+TEST(a_plain_token_is_sealed_when_the_cluster_reaches_the_level)
+{
+    rig_select(B);
+    rig_teardown(NULL);
+    rig_start(2, SEALED_TOKEN_LEVEL - 1, NULL);
+    add_site_a();
+    pass_s(5);
+    expect_token(false);
+
+    ask("POST /v1/upgrade {}");
+    pass_s(5);
+    expect_token(true);
+}
+
+static void lose_sealing_key(void)
+{
+    static const struct keyring other = {.n = 1, .key = {{2}}};
+    leader_at(B)->keyring = &other;
+    expect_problem("site_token_unreadable", "a", "qbd site add");
+}
+
+/* Advice: site_token_unreadable */
+TEST(a_leader_without_the_sealing_key_asks_for_a_new_token)
+{
+    lose_sealing_key();
+    expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['db']}"), "qbd site add");
+    add_site_a();
+    catch_up(B);
+    expect_healthy();
+}
+
+TEST(a_forced_promotion_needs_no_readable_token)
+{
+    lose_sealing_key();
+    assert_true(order_at(B, "promote", true));
+    expect_one_instant(B);
 }
 
 static void fill_secondary(double percent)
