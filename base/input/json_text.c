@@ -21,10 +21,16 @@ json_t *json_text_parse_object(const char *text, size_t len, struct why *why)
     if (json_is_object(value))
         return json_incref(value);
 
-    if (value)
+    if (value) {
         why_set(why, "it is an array");
-    else
-        why_set(why, "line %d, column %d: %s%s", error.line, error.column, error.text,
-                json_error_code(&error) == json_error_invalid_utf8 ? "; save it as UTF-8" : "");
+        return NULL;
+    }
+
+    /* Jansson ends its text with a quotation. That may be a password in the body of a request, or
+     * the start of a key file that was given by mistake. */
+    const char *quotation = strstr(error.text, " near '");
+    int shown = (int)(quotation ? (size_t)(quotation - error.text) : strlen(error.text));
+    why_set(why, "line %d, column %d: %.*s%s", error.line, error.column, shown, error.text,
+            json_error_code(&error) == json_error_invalid_utf8 ? "; save it as UTF-8" : "");
     return NULL;
 }

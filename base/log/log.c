@@ -11,6 +11,7 @@
 #include <time.h>
 
 #include "base/log/log_queue.h"
+#include "base/redact/redact.h"
 #include "base/util/units.h"
 #include "base/util/utf8.h"
 
@@ -80,6 +81,7 @@ void log_write(enum log_level level, const char *fmt, ...)
         line[prefix] = '\0';
 
     utf8_blank_controls(line + prefix, 0); /* A peer's text must not forge a line. */
+    redact_message(line + prefix);
 
     if (the_log.sink) {
         the_log.sink(the_log.user, level, line);

@@ -7,6 +7,7 @@
 #include <stdarg.h>
 #include <stdlib.h>
 
+#include "base/redact/redact.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
@@ -27,6 +28,7 @@ void options_fail(const char *fmt, ...)
     va_end(ap);
 
     TEXT_SET(text, text); /* An argument may contain a newline. */
+    redact_message(text);
     fprintf(stderr, "%s: %s\n", command_name, text);
     exit(options_exit_status);
 }

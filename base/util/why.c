@@ -5,6 +5,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/redact/redact.h"
 #include "base/util/utf8.h"
 
 int why_set(struct why *why, const char *fmt, ...)
@@ -14,6 +15,9 @@ int why_set(struct why *why, const char *fmt, ...)
     vsnprintf(why->text, sizeof why->text, fmt, ap);
     va_end(ap);
     utf8_blank_controls(why->text, 0); /* The text may quote a peer, and must be a single line. */
+
+    /* A struct why is only for messages, and cannot carry a token. */
+    redact_message(why->text);
     return -1;
 }
 

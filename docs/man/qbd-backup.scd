@@ -95,7 +95,8 @@ backup, if *--salvage* has skipped data, or if *restore --all* has left out a vo
 	The region (default: us-east-1).
 
 *AWS_ENDPOINT_URL_S3*, *AWS_ENDPOINT_URL*
-	A server other than Amazon's, such as https://minio.example.com:9000.
+	A server other than Amazon's, such as https://minio.example.com:9000. A URL with
+	credentials is refused.
 
 *AWS_CA_BUNDLE*
 	The file with the certificate authorities to trust (default: those of the system).

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 
 #include "base/api/property.h"
+#include "base/redact/redact.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
@@ -29,6 +30,8 @@ void api_fail(struct api_request *rq, unsigned status, const char *code, const c
 
     /* This replaces control characters, which may come from the request. */
     TEXT_SET(why.text, why.text);
+    redact_message(why.text);
+
     json_t *error = json_pack("{ss}", "code", code);
     remedy_put(error, "message", why.text);
     api_reply(rq, status, json_pack("{so}", "error", error));

@@ -6,6 +6,7 @@
 
 #include "base/util/json.h"
 #include "base/log/log.h"
+#include "base/redact/redact.h"
 #include "base/util/text.h"
 #include "manager/catalog/record.h"
 
@@ -93,6 +94,7 @@ void events_add(struct reactor *r, struct catalog *c, const struct event *e)
         sequence = max_u64(sequence, last_sequence(c, kinds[i]) + 1);
 
     TEXT_SET(message, e->message);
+    redact_message(message);
     json_t *event =
         json_pack("[I s s o s s s I]", (json_int_t)record_now_s(r), e->severity, e->code,
                   json_lossy_string(message), e->user ? e->user : "", e->host ? e->host : "",

@@ -3,9 +3,9 @@
  * with that text valid. */
 #include <stdlib.h>
 
+#include "base/redact/redact.h"
 #include "base/util/json.h"
 #include "tests/fuzz/fuzz.h"
-#include "tools/host/support/redact.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

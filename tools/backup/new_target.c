@@ -16,12 +16,17 @@
 int new_target_check_name(const char *path, struct why *why)
 {
     bool names_user_or_share = path[strcspn(path, "@/")] == '@' || strncmp(path, "//", 2) == 0;
+
+    /* A password may stand before the name of the server. */
+    const char *at = strrchr(path, '@');
+    bool has_password = at && strcspn(path, ":") < (size_t)(at - path);
     if (target_looks_remote(path) || names_user_or_share)
-        return why_set(why,
-                       "\"%.200s\" looks like the address of a server, but a target is a directory "
-                       "or s3://BUCKET/PREFIX; mount the share and name its directory, or begin a "
-                       "local directory of this name with ./",
-                       path);
+        return why_set(
+            why,
+            "\"%s%.200s\" looks like the address of a server, but a target is a directory "
+            "or s3://BUCKET/PREFIX; mount the share and name its directory, or begin a "
+            "local directory of this name with ./",
+            has_password ? "..." : "", has_password ? at : path);
 
     /* Only the last part of the path is created, so a mistake in the others shows by itself. */
     char copy[PATH_MAX];

@@ -119,11 +119,11 @@ int mirror_process_run(struct cluster_handle *c, const char *id, const char *sit
                         .lock = PTHREAD_MUTEX_INITIALIZER,
                         .spec = {.cluster = c, .writes = true},
                         .link.spec = &p.spec};
-    struct why words;
+    char words[WHY_MAX];
     struct node n;
 
-    why_set(&words, "%s", site);
-    char *addresses = words.text, *token = strsep(&addresses, " ");
+    snprintf(words, sizeof words, "%s", site);
+    char *addresses = words, *token = strsep(&addresses, " ");
 
     /* The leader has started this process, so the manager on this host is asked first. */
     for (uint32_t cursor = 0; book_next(c->book, ROLE_MANAGER, &cursor, &n);)

@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/process/shell.h"
+#include "base/redact/redact.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
@@ -25,7 +26,6 @@
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/program.h"
 #include "tools/host/setup/host.h"
-#include "tools/host/support/redact.h"
 #include "tools/host/support/subtask.h"
 
 #define FILE_MAX_BYTES ((off_t)8 << 20)

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <strings.h>
 
+#include "base/redact/redact.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/lib/transfer/digest.h"
@@ -161,6 +162,26 @@ static void set_server(CURL *curl, const struct s3_server *s)
     curl_easy_setopt(curl, CURLOPT_NOPROGRESS, 0L);
 }
 
+/* libcurl quotes the variable of a proxy that it cannot use, with or without a scheme. */
+static const char *describe_failure(CURLcode result, const char *error)
+{
+    if (result == CURLE_WRITE_ERROR)
+        return "the reply is too long";
+    if (strstr(error, "Unsupported proxy"))
+        return "the proxy in https_proxy, http_proxy or all_proxy is not valid";
+    return error[0] ? error : curl_easy_strerror(result);
+}
+
+/* A server may quote the request that it refuses. The error's room may end inside the quotation, so
+ * the reply is masked before it is parsed. */
+static void mask_credentials(const struct s3_server *s, struct blob *reply)
+{
+    const char *token = s->token_header ? strchr(s->token_header, ' ') + 1 : "";
+    const char *const secrets[] = {token, s->secret_key.text};
+    for (size_t i = 0; reply->p && i < ARRAY_LEN(secrets); i++)
+        redact_value((char *)reply->p, reply->len, secrets[i]);
+}
+
 static void transfer(struct s3_server *s, struct s3_request *r)
 {
     char url[sizeof s->bucket_url + S3_QUERY_BYTES], error[CURL_ERROR_SIZE] = "";
@@ -191,13 +212,13 @@ static void transfer(struct s3_server *s, struct s3_request *r)
     r->result = curl_easy_perform(curl);
     if (r->result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &r->status);
-    else if (r->result == CURLE_WRITE_ERROR)
-        TEXT_SET(r->error.message, "the reply is too long");
     else
-        TEXT_SET(r->error.message, error[0] ? error : curl_easy_strerror(r->result));
+        TEXT_SET(r->error.message, describe_failure(r->result, error));
 
-    if (r->status >= 300)
+    if (r->status >= 300) {
+        mask_credentials(s, &r->reply);
         r->error = s3_xml_error(&r->reply);
+    }
 
     return_handle(s, curl);
     curl_slist_free_all(headers);

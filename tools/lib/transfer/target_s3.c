@@ -284,10 +284,16 @@ static int take_location(struct s3_server *s, const char *url, struct why *why)
         return 0;
     }
 
+    /* Every later error names the URL, and viewers can read those errors. No message here quotes
+     * the value, because a wrong one can have a secret in any place. */
+    if (strpbrk(server, "@?#"))
+        return why_set(why, "AWS_ENDPOINT_URL must not contain credentials or a query; write it as "
+                            "https://HOST[:PORT], and set AWS_ACCESS_KEY_ID and "
+                            "AWS_SECRET_ACCESS_KEY");
+
     int len = (int)strnlen(server, 512);
     if ((strncmp(server, "http://", 7) != 0 && strncmp(server, "https://", 8) != 0) || server[len])
-        return why_set(why, "AWS_ENDPOINT_URL must be like https://HOST[:PORT], not \"%.100s\"",
-                       server);
+        return why_set(why, "AWS_ENDPOINT_URL must be like https://HOST[:PORT]");
     snprintf(s->bucket_url, sizeof s->bucket_url, "%.*s/%.*s/", len - (server[len - 1] == '/'),
              server, n, bucket);
     return 0;
