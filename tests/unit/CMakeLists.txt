@@ -46,6 +46,8 @@ unit_tests(base buf crc32c entry error fair_queue hash log send_window spin tabl
 unit_tests(base/io shared_pool USES qbd_base)
 unit_tests(base/api remedy USES qbd_base)
 unit_tests(base/process shell USES qbd_base)
+unit_tests(base/tls keyring USES qbd_base)
+unit_tests(base/redact redact USES qbd_base)
 unit_tests(base/input json_stream mount_table secret USES qbd_base)
 unit_tests(base/uring clock name_cache USES qbd_base)
 unit_tests(base plain USES cluster_rig)
