@@ -2,11 +2,31 @@
 /* A real shell turns a printed command back into the texts that it was built from. */
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
 #include "base/process/shell.h"
 #include "base/util/text.h"
 #include "tests/lib/test.h"
+
+/* The output is short, so it fits into the pipe. */
+static void run_bash(const char *command, char *output, size_t cap)
+{
+    int ends[2], status;
+    assert_int_equal(pipe(ends), 0);
+    pid_t pid = fork();
+    if (pid == 0) {
+        dup2(ends[1], STDOUT_FILENO);
+        execlp("bash", "bash", "-c", command, NULL);
+        _exit(1);
+    }
+
+    close(ends[1]);
+    assert_int_equal(waitpid(pid, &status, 0), pid);
+    assert_int_equal(status, 0);
+    assert_true(read(ends[0], output, cap - 1) > 0);
+    close(ends[0]);
+}
 
 static void expect_one_word(const char *text)
 {
@@ -14,14 +34,8 @@ static void expect_one_word(const char *text)
     for (const char *c = command.s; *c; c++)
         assert_false(text_is_control(*c) || *c == '`');
 
-    /* The variable keeps the shell of popen() from reading the command. */
     char expected[256], found[256] = "";
-    assert_int_equal(setenv("COMMAND", command.s, true), 0);
-    FILE *output = popen("bash -c \"$COMMAND\"", "r");
-    assert_non_null(output);
-    assert_true(fread(found, 1, sizeof found - 1, output) > 0);
-    assert_int_equal(pclose(output), 0);
-
+    run_bash(command.s, found, sizeof found);
     snprintf(expected, sizeof expected, "[%s]", text);
     assert_string_equal(found, expected);
 }
