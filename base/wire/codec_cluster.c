@@ -173,7 +173,7 @@ const char *wire_decode_group_command(const struct body *b, struct msg *m)
     const struct group_command *w = m->u.command;
     struct table_change change = w->table_change;
     if (w->verb == COMMAND_RESUME)
-        change.clone = 0; /* The field has the ticket of the pause (base/proto/pause.h). */
+        change.clone = 0; /* The field has the ticket of the pause (base/wire/pause.h). */
 
     bool is_known = w->verb >= COMMAND_OPEN && w->verb <= COMMAND_RESUME &&
                     !(w->flags & ~(uint32_t)COMMAND_FORCE);

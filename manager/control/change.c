@@ -12,8 +12,8 @@
 #include <stdlib.h>
 
 #include "base/api/remedy.h"
-#include "base/proto/pause.h"
 #include "base/util/must.h"
+#include "base/wire/pause.h"
 #include "manager/control/rules.h"
 #include "nbdserver/volume/volume.h"
 

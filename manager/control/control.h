@@ -104,7 +104,7 @@ struct managed_group {
     } commanded;
     struct list changes;                   /* Only the first one is active. */
     unsigned n_creates, n_member_commands; /* In flight. */
-    struct evidence *evidence; /* NULL unless former members wait for their drop (evidence.h). */
+    struct evidence *evidence; /* NULL unless former members wait for their drop (rules.h). */
     struct given_up *given_up; /* NULL unless it has members from before a recovery (given_up.c). */
     /* The group as it was last described to the planner. For a closed and healthy group, that
      * description is reused until this time, or until anything changes. */

@@ -1,16 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See evidence.h.
+/* See rules.h.
  *
  * Invariants:
  * - The copies began to read after each former member had left, and had last become reachable. A
  *   disk that returns after weeks is therefore not dropped on old evidence.
  * - A result counts only while its copy is a complete voter that answers. */
-#include "manager/control/evidence.h"
+#include "manager/control/rules.h"
 
 #include <stdlib.h>
 
 #include "base/util/must.h"
-#include "manager/control/rules.h"
 
 #define REQUESTS_MAX 256u /* In flight, for all groups. */
 #define STALLED_POLLS 60u

@@ -13,7 +13,7 @@
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 #include "consensus/paxos.h"
-#include "manager/control/evidence.h"
+#include "manager/control/rules.h"
 
 #define REQUESTS_MAX 32u /* In flight, for all groups. */
 

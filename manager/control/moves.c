@@ -3,7 +3,6 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
-#include "manager/control/evidence.h"
 #include "manager/control/rules.h"
 
 /* Changes of the disks' fill cause no event, so the planner also runs after this many polls. */

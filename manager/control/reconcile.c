@@ -9,7 +9,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "manager/control/evidence.h"
 #include "manager/control/rules.h"
 #include "base/proto/client_list.h"
 #include "base/util/units.h"

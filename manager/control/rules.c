@@ -3,8 +3,6 @@
  * even if it arrives late, or comes from a manager that no longer leads. */
 #include "manager/control/rules.h"
 
-#include "manager/control/evidence.h"
-
 #define REWRITE_SILENT_NS (60 * NS_PER_S)
 
 static const struct inventory_member *find_member(const struct managed_group *g,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* An operator's move of one volume, and the progress of all moves away from a disk. */
 #include "base/process/shell.h"
-#include "manager/control/evidence.h"
+#include "manager/control/rules.h"
 #include "manager/routes/routes.h"
 
 #define LISTED_VOLUMES_MAX 100u

@@ -7,7 +7,7 @@
 #include "base/rpc/principal.h"
 #include "base/util/must.h"
 #include "base/util/units.h"
-#include "manager/control/evidence.h"
+#include "manager/control/rules.h"
 #include "manager/control/control.h"
 #include "manager/mirror/mirrors.h"
 #include "manager/mirror/site_token.h"

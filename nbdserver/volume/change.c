@@ -6,8 +6,8 @@
 #include "nbdserver/volume/control_internal.h"
 
 #include "base/proto/client_list.h"
-#include "base/proto/pause.h"
 #include "base/util/mark.h"
+#include "base/wire/pause.h"
 #include "nbdserver/volume/rules.h"
 
 #define TABLE_WAIT_NS (10 * NS_PER_S)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes that delete volumes and orphans. */
 #include "base/util/uuid.h"
-#include "manager/control/evidence.h"
+#include "manager/control/rules.h"
 #include "manager/routes/volume/referrers.h"
 
 static struct managed_volume *find_argument(struct api_request *rq)

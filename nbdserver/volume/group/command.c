@@ -16,11 +16,11 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
-#include "base/proto/pause.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
+#include "base/wire/pause.h"
 
 #define CHANGE_BLOCKS_WRITES_NS (1000 * NS_PER_MS)
 /* A command waits this long for a session, in addition to two lease periods. */

@@ -2,8 +2,8 @@
 /* The ticket of a pause of writes (docs/internals/snapshots.md#several-volumes). The sizes of the
  * messages are fixed, so it lies in fields that these verbs do not otherwise use. Only the
  * functions of this header know which. */
-#ifndef QBD_BASE_PROTO_PAUSE_H
-#define QBD_BASE_PROTO_PAUSE_H
+#ifndef QBD_BASE_WIRE_PAUSE_H
+#define QBD_BASE_WIRE_PAUSE_H
 
 #include "base/proto/cluster.h"
 
