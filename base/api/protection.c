@@ -122,6 +122,13 @@ static void compare_copies(struct comparison *c)
         report(c, "less_spread", "puts more replicas into the same rack");
 }
 
+static void compare_size(struct comparison *c)
+{
+    const char *reason = json_text(c->after, "why_final");
+    if (*reason)
+        report(c, "final_shrink", "makes the shrink final, because %s", reason);
+}
+
 /* ---- schedules ---- */
 
 static uint64_t interval_s(const json_t *schedule)
@@ -416,6 +423,7 @@ json_t *protection_compare(const json_t *before, const json_t *after, json_t **r
     json_object_foreach((json_t *)before, key, subject) {
         struct comparison c = {found, subject, json_object_get(after, key)};
         compare_copies(&c);
+        compare_size(&c);
         compare_schedules(&c);
         compare_mirror(&c);
         compare_cluster(&c);

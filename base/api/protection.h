@@ -17,6 +17,7 @@
  *   mirror_every_s     the interval of the rounds that this site fetches
  *   racks              the number of racks that can take copies
  *   keep_trash_s, heal_after_s, encrypts_data    the settings
+ *   why_final          the reason why no snapshot can undo a shrink, only in the later state
  *   writers            the name of a machine that writes now -> an enum protection_right
  *
  * A request that widens access names that itself. Only the state of a configuration file therefore

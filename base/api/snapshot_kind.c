@@ -3,6 +3,7 @@
 #include "base/api/snapshot_kind.h"
 
 #include "base/proto/mirror.h"
+#include "base/proto/shrink_undo.h"
 #include "base/tls/pki.h"
 #include "base/util/text.h"
 
@@ -18,7 +19,8 @@ static const char *const names[N_SNAPSHOT_KINDS] = {[KIND_USER] = "user",
                                                     [KIND_CLONE] = "clone",
                                                     [KIND_CSI_CLONE] = "csi_clone",
                                                     [KIND_MIRROR] = "mirror",
-                                                    [KIND_MIRROR_PARTIAL] = "mirror_partial"};
+                                                    [KIND_MIRROR_PARTIAL] = "mirror_partial",
+                                                    [KIND_SHRINK] = "shrink"};
 
 /* In `form`, # stands for a decimal digit, and ? stands for a hexadecimal one. */
 static bool has_form(const char *name, const char *form)
@@ -56,6 +58,8 @@ enum snapshot_kind snapshot_kind_of(const struct snapshot_row *row)
         return KIND_MIRROR;
     if (row->owner == MIRROR_OWNER_PARTIAL)
         return KIND_MIRROR_PARTIAL;
+    if (shrink_undo_owns(row))
+        return KIND_SHRINK;
     if (has_form(row->name, SNAPSHOT_SCHEDULE_PREFIX DATE_AND_TIME "??????"))
         return KIND_SCHEDULE;
     if (has_form(row->name, SNAPSHOT_EXPORT_PREFIX HEX_8))

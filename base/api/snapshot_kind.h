@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The purpose of a snapshot, which the API reports as its `kind`.
  *
- * The purpose is stored only in the snapshot's name. A name therefore counts only if it has the
+ * Most purposes are stored only in the snapshot's name. A name therefore counts only if it has the
  * complete form that qbd generates. Any other snapshot belongs to a user, and is kept. */
 #ifndef QBD_BASE_API_SNAPSHOT_KIND_H
 #define QBD_BASE_API_SNAPSHOT_KIND_H
@@ -14,6 +14,7 @@
 #define SNAPSHOT_CLONE_PREFIX "clone-"
 #define SNAPSHOT_CSI_GROUP_PREFIX "csi.group-"
 #define SNAPSHOT_CSI_CLONE_PREFIX "csi.clone-"
+#define SNAPSHOT_SHRINK_PREFIX "shrink-"
 
 enum snapshot_kind {
     KIND_USER,
@@ -26,6 +27,7 @@ enum snapshot_kind {
     KIND_CSI_CLONE,
     KIND_MIRROR,
     KIND_MIRROR_PARTIAL,
+    KIND_SHRINK, /* It can undo a shrink (base/proto/shrink_undo.h). */
     N_SNAPSHOT_KINDS,
 };
 

@@ -12,6 +12,7 @@
 
 #include "base/proto/layout.h"
 #include "base/proto/mirror.h"
+#include "base/proto/shrink_undo.h"
 #include "base/proto/writer_lock.h"
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
@@ -291,6 +292,10 @@ static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t),
 
         /* The row of a snapshot takes its size from this membership. */
         if (c.verb == TABLE_SNAPSHOT && m.size_blocks == 0)
+            return -EBADMSG;
+
+        uint64_t former_blocks = shrink_undo_former_blocks(&c);
+        if (former_blocks && (former_blocks <= m.size_blocks || m.label.level < SHRINK_UNDO_LEVEL))
             return -EBADMSG;
     }
 

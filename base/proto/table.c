@@ -4,6 +4,7 @@
 
 #include <errno.h>
 
+#include "base/proto/shrink_undo.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
@@ -153,7 +154,9 @@ bool table_change_is_valid(const struct table_change *c)
         return false;
 
     /* The fields that the verb does not use must be zero. */
-    if (uuid_is_zero(&c->id) == has_id || (c->clone != 0) != has_clone)
+    if (uuid_is_zero(&c->id) == has_id || (!has_name && (c->clone != 0) != has_clone))
+        return false;
+    if (shrink_undo_former_blocks(c) > GROUP_BLOCKS_MAX)
         return false;
     if (!has_name && (c->owner != 0 || c->created_at != 0))
         return false;
@@ -269,8 +272,9 @@ static void copy_pins(struct group_table *to, const struct group_table *t,
                       const struct table_change *c)
 {
     struct pin_row *pin = (struct pin_row *)(to->row + to->n_rows);
+    bool names_clone = c->verb == TABLE_PIN || c->verb == TABLE_UNPIN;
     for (unsigned i = 0; i < table_n_pins(t); i++)
-        if (table_pins(t)[i].clone != c->clone)
+        if (!names_clone || table_pins(t)[i].clone != c->clone)
             pin[to->n_pins++] = table_pins(t)[i];
 
     if (c->verb != TABLE_PIN)
@@ -296,9 +300,11 @@ struct group_table *table_apply(const struct group_table *t, const struct table_
     copy_rows(to, t, c);
 
     if (c->verb == TABLE_SNAPSHOT) {
+        /* S8: the snapshot of a shrink has the size from before its entry. */
+        uint64_t size_blocks = max_u64(m->size_blocks, shrink_undo_former_blocks(c));
         struct snapshot_row *row = &to->row[to->n_rows++];
         *row = (struct snapshot_row){.ref = {c->id, *at},
-                                     .size_blocks = m->size_blocks,
+                                     .size_blocks = size_blocks,
                                      .created_at = c->created_at,
                                      .state = SNAPSHOT_LIVE,
                                      .owner = c->owner};

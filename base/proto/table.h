@@ -61,7 +61,7 @@ static_assert(TABLE_MAX_BYTES <= (64u << 10), "a table has at most 16 pages");
 
 enum table_verb {
     TABLE_KEEP = 0,     /* The table stays as it is. All other fields are zero. */
-    TABLE_SNAPSHOT = 1, /* Adds a snapshot at the entry's position: all but `clone`. */
+    TABLE_SNAPSHOT = 1, /* Adds a snapshot at the entry's position. shrink_undo.h has `clone`. */
     TABLE_DELETE = 2,   /* Removes the bookmark or the snapshot `id`, which has no pin. */
     TABLE_BOOKMARK = 3, /* Like TABLE_DELETE, but leaves a bookmark. */
     TABLE_HIDE = 4,     /* Like TABLE_DELETE, but only hides a snapshot that has pins. */

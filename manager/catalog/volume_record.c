@@ -47,6 +47,7 @@ const struct field volume_record_fields[] = {
     {FIELD_STRUCT_OF(move_fields, "move", volume_record, move)},
     {FIELD("disks_at_move", volume_record, disks_at_move)},
     {FIELD_AS(FIELD_JSON_OBJECT, "trash_age_s", volume_record, trash_age_s)},
+    {FIELD_AS(FIELD_JSON_OBJECT, "undo_age_s", volume_record, undo_age_s)},
     {FIELD("claim_age_s", volume_record, claim_age_s)},
     {FIELD_AS(FIELD_INT, "health", volume_record, health)},
     {FIELD_STRUCT_OF(reservation_fields, "reservation", volume_record, reservation)},

@@ -65,6 +65,7 @@ struct volume_record {
 
     /* An object that maps the token of a stay in the trash to the age of that stay. */
     json_t *trash_age_s;
+    json_t *undo_age_s;       /* Likewise, for the id of each snapshot that can undo a shrink. */
     uint64_t claim_age_s;     /* The time since the volume's Kubernetes claim was deleted. */
     enum health_level health; /* The level that the last event has announced. */
     struct reservation reservation;

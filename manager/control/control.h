@@ -11,6 +11,7 @@
  *   leader                                      begins and ends a term, and runs the timers
  *   reconcile, moves, disk                      decide the next step
  *   clones, trash, shortage, founders, user     take the steps of one feature
+ *   undo                                        keeps the snapshots that can undo a shrink
  *   change, permission, snapshots               check and send commands, and fetch tables
  *   rules, evidence, given_up, mirror           say what is safe
  *   managed, group, members, nodes, disk, ...   hold what the leader knows */
@@ -175,8 +176,12 @@ struct managed_volume {
         uint64_t token;           /* Of the label. It identifies one stay in the trash. */
         uint64_t seen_ns, age_ns; /* When this leader first saw that stay, and its age then. */
         uint64_t announced;       /* The token of the stay whose end has an event. */
-        uint64_t base_freed_ns; /* The last purge of a clone that has kept one of its snapshots. */
+        uint64_t base_freed_ns;   /* The last purge that has freed one of its snapshots. */
     } trash;
+    struct { /* For undo.c: the snapshots that can undo a shrink, oldest first. */
+        struct undo_age *ages;
+        unsigned n;
+    } undo;
     struct {                 /* For manager/schedule/claims.c, if its claim was deleted. */
         uint64_t counted_ns; /* The record's claim_age_s counts up to this time. */
         uint64_t check_ns;   /* Nothing is due before this time, unless the table changes. */
@@ -636,16 +641,44 @@ bool trash_has_pins(const struct managed_volume *v);
 /* Returns true if the volume and all its clones are deleted. It accepts NULL. */
 bool trash_can_free(const struct managed_volume *v);
 
-/* Returns the fraction of the volume's snapshot bytes that emptying the trash is known to free. It
+/* The snapshots that give up their space in a shortage. */
+enum trash_snapshots {
+    TRASH_BASES = 1,   /* They end when the trash is emptied, because only its clones keep them. */
+    TRASH_SHRINKS = 2, /* They can undo a shrink. */
+    TRASH_ALL = TRASH_BASES | TRASH_SHRINKS,
+};
+/* Returns the fraction of the volume's snapshot bytes that those snapshots are known to free. It
  * accepts NULL, and returns 0 for a volume that trash_can_free() as a whole. */
-double trash_share_of_snapshots(const struct managed_volume *origin);
+double trash_share_of_snapshots(const struct managed_volume *origin, enum trash_snapshots which);
 /* Returns the origin if the clone's base would end with the trash, and else NULL. */
 const struct managed_volume *trash_origin_of_kept_base(const struct managed_volume *clone);
+
+/* ---- undo.c: a returned row is valid until the volume's table is fetched again ---- */
+
+/* Follows the volume's table. Returns true if the table has a snapshot that is new to this
+ * leader. */
+bool undo_notice(struct managed_volume *v);
+/* Stores the ages in the volume's record, for the next leader. */
+void undo_save_ages(struct managed_volume *v);
+uint64_t undo_age_ns(const struct managed_volume *v, const struct snapshot_row *row);
+
+/* Returns true if the row can undo a shrink, and its deletion would free its data. */
+bool undo_can_free(const struct managed_volume *v, const struct snapshot_row *row);
+/* Returns the oldest such row, or NULL. */
+const struct snapshot_row *undo_find_oldest(const struct managed_volume *v);
+/* Returns a row whose time is over and which the leader can delete now, or NULL. */
+const struct snapshot_row *undo_find_expired(const struct managed_volume *v);
+
+/* Makes one attempt to delete the snapshot. Its clones keep their data. */
+void undo_purge(struct managed_volume *v, const struct snapshot_row *row, const char *severity,
+                const char *reason);
 
 /* ---- shortage.c ---- */
 
 struct shortage {
-    struct managed_volume *entry; /* The next volume to purge. NULL if no purge would help. */
+    /* The next volume to purge, or NULL if no purge would help. A volume that is not deleted gives
+     * up only the snapshot of its oldest shrink. */
+    struct managed_volume *entry;
     const struct inventory_node *disk;
     bool stops_writes, stops_healing;
 };

@@ -100,6 +100,7 @@ static void free_volume(struct managed_volume *v)
     snapshots_query_cancel(&v->fetch);
     free(v->snapshots);
     free(v->snapshot_space);
+    free(v->undo.ages);
     free(v);
 }
 

@@ -17,7 +17,8 @@
 #define WRITE_ROOM_BYTES (2ull * CHARGE_MAX_BLOCKS * BLOCK_SIZE)
 #define WRITE_ROOM_ROWS (CHARGE_MAX_BLOCKS / (1 + CHARGE_MAP_PAGES))
 
-/* The deleted volumes that a purge can free, beginning with the oldest. */
+/* The deleted volumes that a purge can free, beginning with the oldest. A volume in use stands for
+ * its snapshots that can undo a shrink. */
 struct entries {
     struct managed_volume **at;
     uint32_t n;
@@ -52,17 +53,35 @@ static struct managed_volume *first_to_purge(struct managed_volume *v)
     return trash_may_purge(v) && !trash_has_pins(v) ? v : NULL;
 }
 
+static uint64_t age_ns(const struct managed_volume *entry)
+{
+    const struct snapshot_row *undo = undo_find_oldest(entry);
+    return undo ? undo_age_ns(entry, undo) : trash_age_ns(entry);
+}
+
+static uint64_t date_s(const struct managed_volume *entry)
+{
+    const struct snapshot_row *undo = undo_find_oldest(entry);
+    return undo ? undo->created_at : managed_label(entry)->trash.deleted_s;
+}
+
 /* Sorts the oldest entry first. A new leader finds equal ages for the entries that were never
  * saved, so the date of the deletion breaks a tie. */
 static int by_age(const void *pa, const void *pb)
 {
     const struct managed_volume *a = *(void *const *)pa, *b = *(void *const *)pb;
-    uint64_t x = trash_age_ns(a), y = trash_age_ns(b);
-    uint32_t a_s = managed_label(a)->trash.deleted_s, b_s = managed_label(b)->trash.deleted_s;
+    uint64_t x = age_ns(a), y = age_ns(b);
+    uint64_t a_s = date_s(a), b_s = date_s(b);
     if (x / NS_PER_S == y / NS_PER_S && a_s != b_s)
         return a_s < b_s ? -1 : 1;
 
     return x != y ? (x > y ? -1 : 1) : (a->id > b->id) - (a->id < b->id);
+}
+
+static bool is_entry(struct managed_volume *v)
+{
+    return managed_is_hidden(v) ? trash_can_free(v) && first_to_purge(v)
+                                : undo_find_oldest(v) != NULL;
 }
 
 static struct entries list_entries(struct manager *m)
@@ -70,8 +89,7 @@ static struct entries list_entries(struct manager *m)
     struct entries e = {must_calloc(m->inventory->n_groups + 1, sizeof(void *)), 0};
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));)
-        if (group_members(&v->first) && managed_is_hidden(v) && trash_can_free(v) &&
-            first_to_purge(v))
+        if (group_members(&v->first) && is_entry(v))
             e.at[e.n++] = v;
     qsort(e.at, e.n, sizeof(void *), by_age);
     return e;
@@ -140,6 +158,21 @@ static void add_gain(const struct need *need, const struct managed_volume *v, st
     }
 }
 
+static void add_gain_of_snapshots(const struct need *need, const struct managed_volume *v,
+                                  enum trash_snapshots which, struct gain *sum)
+{
+    double share = trash_share_of_snapshots(v, which);
+    for_each_group(g, v) {
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            uint64_t bytes = (uint64_t)(share * (double)m->row.snapshot_bytes);
+            if (m->shard == need->shard)
+                sum->bytes += bytes;
+            else if (m->disk == need->disk)
+                sum->bytes_of_other_shards += bytes;
+        }
+    }
+}
+
 /* Adds the snapshots that end with entry i. Those of one origin count for the newest of its clones,
  * because they may share their data, and several clones may share one snapshot. */
 static void add_gain_of_base(const struct need *need, const struct entries *e, uint32_t i,
@@ -150,20 +183,12 @@ static void add_gain_of_base(const struct need *need, const struct entries *e, u
         return;
 
     for (uint32_t newer = i + 1; newer < e->n; newer++)
-        if (managed_label(e->at[newer])->base.group == origin->id &&
+        if (managed_is_hidden(e->at[newer]) &&
+            managed_label(e->at[newer])->base.group == origin->id &&
             trash_origin_of_kept_base(e->at[newer]))
             return;
 
-    double share = trash_share_of_snapshots(origin);
-    for_each_group(g, origin) {
-        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-            uint64_t bytes = (uint64_t)(share * (double)m->row.snapshot_bytes);
-            if (m->shard == need->shard)
-                sum->bytes += bytes;
-            else if (m->disk == need->disk)
-                sum->bytes_of_other_shards += bytes;
-        }
-    }
+    add_gain_of_snapshots(need, origin, TRASH_BASES, sum);
 }
 
 /* A full shard also reports a problem if its limit is the file system, which all shards share. */
@@ -219,10 +244,16 @@ static struct managed_volume *choose(const struct entries *e, struct need need)
     }
 
     for (uint32_t i = 0; i < e->n && !suffices(&need, &sum); i++) {
-        add_gain(&need, e->at[i], &sum);
-        add_gain_of_base(&need, e, i, &sum);
+        bool is_deleted = managed_is_hidden(e->at[i]);
+        if (is_deleted) {
+            add_gain(&need, e->at[i], &sum);
+            add_gain_of_base(&need, e, i, &sum);
+        } else {
+            add_gain_of_snapshots(&need, e->at[i], TRASH_SHRINKS, &sum);
+        }
+
         if (suffices(&need, &sum))
-            return first_to_purge(e->at[i]);
+            return is_deleted ? first_to_purge(e->at[i]) : e->at[i];
     }
     return NULL;
 }
@@ -295,6 +326,28 @@ static bool is_short(const struct inventory_shard *shard)
                          !space_admits_members(s->groups + 1, s->groups_max, SPACE_FOR_VOLUME));
 }
 
+/* A trim under a snapshot needs space and frees none, so a full shard stops the trim of a shrink.
+ * The reports count the untrimmed range as data of the volume, and choose() does not see it. */
+static struct managed_volume *find_stopped_trim(const struct entries *e,
+                                                const struct inventory_shard *full)
+{
+    for (uint32_t i = 0; i < e->n; i++) {
+        struct managed_volume *v = e->at[i];
+        if (managed_is_hidden(v) || label_untrimmed_end(managed_label(v)) == 0)
+            continue;
+
+        /* A trim that waits for a part, or that does without this disk, gains nothing. */
+        if (rule_find_stalled_further(v) || !shortage_refuses_snapshot(v))
+            continue;
+
+        for_each_group(g, v)
+            for (const struct inventory_member *m = group_members(g); m; m = m->next)
+                if (m->shard == full)
+                    return v;
+    }
+    return NULL;
+}
+
 static struct shortage find_on_shard(const struct manager *m, const struct entries *e,
                                      const struct inventory_node *disk,
                                      const struct inventory_shard *shard)
@@ -310,6 +363,11 @@ static struct shortage find_on_shard(const struct manager *m, const struct entri
         if (found.entry)
             return found;
     }
+
+    struct managed_volume *stopped =
+        shard->summary.flags & SHARD_FULL ? find_stopped_trim(e, shard) : NULL;
+    if (stopped)
+        return (struct shortage){stopped, disk, .stops_writes = true};
 
     /* No purge would let a group write again. One may still make room for new volumes. */
     return (struct shortage){choose(e, (struct need){.disk = disk, .shard = shard}), .disk = disk};
@@ -400,7 +458,7 @@ void shortage_count_trash(const struct manager *m, struct plan_disk *disks)
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         bool is_whole = trash_can_free(v);
-        double share = trash_share_of_snapshots(v);
+        double share = trash_share_of_snapshots(v, TRASH_ALL);
         if (!is_whole && share == 0)
             continue;
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Fills and empties the trash (M20). A volume that leaves it has a deferred deletion, which
- * clones.c finishes.
+ * clones.c finishes. The snapshots that can undo a shrink follow the same rules (undo.c).
  *
  * The age of an entry is the time for which leaders have seen it on their monotonic clocks. A wrong
  * date, an outage or a lost catalog can therefore only make an entry stay longer. */
@@ -100,22 +100,31 @@ static bool keeps_snapshot(const struct managed_volume *origin, const struct sna
     return true;
 }
 
-static unsigned count_kept_snapshots(const struct managed_volume *origin)
+static bool gives_up_snapshot(const struct managed_volume *origin, const struct snapshot_row *row,
+                              enum trash_snapshots which)
 {
-    bool is_known = origin && table_n_pins(origin->snapshots) > 0 &&
-                    managed_knows_snapshots(origin) && rule_has_majority(&origin->first, 0);
+    return ((which & TRASH_BASES) && keeps_snapshot(origin, row)) ||
+           ((which & TRASH_SHRINKS) && undo_can_free(origin, row));
+}
+
+static unsigned count_kept_snapshots(const struct managed_volume *origin,
+                                     enum trash_snapshots which)
+{
+    bool may_have_any = origin && (table_n_pins(origin->snapshots) > 0 || origin->undo.n > 0);
+    bool is_known =
+        may_have_any && managed_knows_snapshots(origin) && rule_has_majority(&origin->first, 0);
     if (!is_known || trash_can_free(origin))
         return 0;
 
     unsigned n = 0;
     for (unsigned i = 0; i < table_n_rows(origin->snapshots); i++)
-        n += keeps_snapshot(origin, &origin->snapshots->row[i]);
+        n += gives_up_snapshot(origin, &origin->snapshots->row[i], which);
     return n;
 }
 
-double trash_share_of_snapshots(const struct managed_volume *origin)
+double trash_share_of_snapshots(const struct managed_volume *origin, enum trash_snapshots which)
 {
-    unsigned n_kept = count_kept_snapshots(origin);
+    unsigned n_kept = count_kept_snapshots(origin, which);
     if (n_kept == 0)
         return 0;
     if (n_kept == table_count_snapshots(origin->snapshots))
@@ -124,7 +133,7 @@ double trash_share_of_snapshots(const struct managed_volume *origin)
     /* Data that several snapshots share is in no row's amount, so the sum is a lower bound. */
     uint64_t kept_bytes = 0;
     for (unsigned i = 0; origin->snapshot_space && i < table_n_rows(origin->snapshots); i++)
-        if (keeps_snapshot(origin, &origin->snapshots->row[i]))
+        if (gives_up_snapshot(origin, &origin->snapshots->row[i], which))
             kept_bytes += origin->snapshot_space[i];
 
     uint64_t all_bytes =
@@ -136,7 +145,9 @@ double trash_share_of_snapshots(const struct managed_volume *origin)
 /* Counting is work for a disk, so it is frequent only while a purge may soon depend on it. */
 static void refresh_snapshot_space(struct managed_volume *origin)
 {
-    unsigned n_kept = count_kept_snapshots(origin);
+    /* No count is needed if all snapshots of the volume go together. */
+    unsigned n_kept = max_u64(count_kept_snapshots(origin, TRASH_BASES),
+                              count_kept_snapshots(origin, TRASH_SHRINKS));
     if (n_kept == 0 || n_kept == table_count_snapshots(origin->snapshots))
         return;
 
@@ -152,7 +163,7 @@ const struct managed_volume *trash_origin_of_kept_base(const struct managed_volu
     const struct clone_base *base = &managed_label(clone)->base;
     const struct managed_volume *origin =
         base->group ? managed_peek(clone->manager, base->group) : NULL;
-    if (count_kept_snapshots(origin) == 0)
+    if (count_kept_snapshots(origin, TRASH_BASES) == 0)
         return NULL;
 
     const struct snapshot_row *row = table_find_id(origin->snapshots, &base->snapshot.id);
@@ -175,8 +186,8 @@ static bool has_member_on(const struct managed_volume *v, const struct inventory
     return false;
 }
 
-/* The purge of a clone frees its base only after the UNPIN and a reclaim pass. No report shows the
- * end of that pass, so it gets a fixed time. */
+/* A purge frees a snapshot, such as the base of a clone, only after a reclaim pass. No report shows
+ * the end of that pass, so it gets a fixed time. */
 static bool awaits_reclaim(const struct managed_volume *origin)
 {
     const struct manager *m = origin->manager;
@@ -257,7 +268,8 @@ static void note_members(struct manager *m, const struct inventory_member *first
 
 static void note_disks(const struct managed_volume *v, bool is_new)
 {
-    bool can_give_space = trash_can_free(v) || count_kept_snapshots(v) > 0 || awaits_reclaim(v);
+    bool can_give_space =
+        trash_can_free(v) || count_kept_snapshots(v, TRASH_ALL) > 0 || awaits_reclaim(v);
     if (!can_give_space)
         return;
 
@@ -269,6 +281,10 @@ static void note_disks(const struct managed_volume *v, bool is_new)
 
 void trash_notice(struct managed_volume *v)
 {
+    if (undo_notice(v))
+        note_disks(v, true);
+    v->manager->term.may_have_trash |= v->undo.n > 0 || v->record.undo_age_s;
+
     uint64_t token = managed_label(v)->token;
     if (!label_is_in_trash(managed_label(v)))
         return;
@@ -356,8 +372,6 @@ static void make_room(struct manager *m)
     if (manager_now(m) - m->term.shortage_since_ns < polls * m->timing.poll_ns)
         return;
 
-    if (s.entry->trash.announced != managed_label(s.entry)->token)
-        m->term.trash_purged_ns = manager_now(m);
     m->term.shortage_since_ns = 0;
 
     MARK_IF(s.stops_healing, "manager: the trash makes room for healing");
@@ -366,7 +380,31 @@ static void make_room(struct manager *m)
             s.stops_writes    ? "full, and writes need the space"
             : s.stops_healing ? "too full for a replica that healing needs"
                               : "full or takes no more volumes");
+
+    const struct snapshot_row *undo = undo_find_oldest(s.entry);
+    if (undo) {
+        MARK("manager: the snapshot of a shrink ends a shortage");
+        s.entry->trash.base_freed_ns = manager_now(m);
+        undo_purge(s.entry, undo, "warning", reason.text);
+        return;
+    }
+
+    if (s.entry->trash.announced != managed_label(s.entry)->token)
+        m->term.trash_purged_ns = manager_now(m);
     purge(s.entry, "warning", reason.text);
+}
+
+static void tend_shrinks(struct managed_volume *v, bool saves)
+{
+    if (saves)
+        undo_save_ages(v);
+
+    const struct snapshot_row *expired = undo_find_expired(v);
+    if (expired && !group_is_busy(&v->first) &&
+        v->manager->term.n_opens++ < BACKGROUND_OPENS_PER_POLL) {
+        MARK("manager: the snapshot of a shrink expires");
+        undo_purge(v, expired, "info", "its time is over");
+    }
 }
 
 void trash_tick(struct manager *m)
@@ -383,6 +421,7 @@ void trash_tick(struct manager *m)
         trash_notice(v);
         note_disks(v, false);
         refresh_snapshot_space(v);
+        tend_shrinks(v, saves);
 
         if (!is_in_trash(v))
             continue;

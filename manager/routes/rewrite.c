@@ -3,16 +3,19 @@
  * rewrite into the label. Every holder of the volume continues it, and removes it when it is
  * done. */
 #include "base/proto/rollback_trial.h"
+#include "base/proto/shrink_undo.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "manager/jobs/rollback.h"
 #include "manager/space/admission.h"
 #include "manager/routes/routes.h"
+#include "manager/watch/proposal.h"
 
 struct rewrite {
     struct operation op;
     enum label_rewrite kind;
     int force;
+    bool may_end_undo; /* A flatten may delete the snapshots that can undo a shrink. */
     /* Only for a rollback: */
     int trial;
     bool splits_list;   /* Its cancel has stopped a job after the decision. */
@@ -167,8 +170,41 @@ static int admit_flatten(struct change *c)
                          units_size(need.peak_bytes).s, admission_explain(lack).text);
 }
 
+/* Returns a snapshot that can undo a shrink, if only such snapshots prevent a flatten. */
+static const struct snapshot_row *find_obstructing_undo(const struct managed_volume *v)
+{
+    const struct snapshot_row *found = NULL;
+    if (!managed_label(v)->base.group || table_n_pins(v->snapshots) > 0)
+        return NULL;
+
+    for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
+        const struct snapshot_row *row = &v->snapshots->row[i];
+        if (!snapshot_has_data(row) || mirror_owns(row))
+            continue;
+        if (!shrink_undo_owns(row))
+            return NULL;
+        found = row;
+    }
+    return found;
+}
+
+/* The snapshot goes in a change of its own, but only if the flatten has room. */
+static int end_undo(struct change *c, const struct snapshot_row *undo)
+{
+    const struct rewrite *r = c->user;
+    int err = admit_flatten(c);
+    if (err < 0)
+        return err;
+
+    c->table_change = (struct table_change){.verb = TABLE_DELETE, .id = undo->ref.id};
+    c->is_prelude = true;
+    TEXT_SET(r->op.rq->event_note, "; this makes its shrink final");
+    return 0;
+}
+
 static int begin_flatten(struct change *c, struct membership *m)
 {
+    const struct rewrite *r = c->user;
     int err = permission_ask(c, &m->label, ACTION_FLATTEN);
     if (err < 0)
         return err;
@@ -188,6 +224,10 @@ static int begin_flatten(struct change *c, struct membership *m)
         return 0;
     }
 
+    const struct snapshot_row *undo = find_obstructing_undo(c->group->volume);
+    if (undo && r->may_end_undo)
+        return end_undo(c, undo);
+
     if (table_count_snapshots(c->group->volume->snapshots) > 0)
         return change_refuse(
             c, -EINVAL, "its own snapshots need its base; delete them first (" SEE_SNAPSHOTS ")",
@@ -197,6 +237,16 @@ static int begin_flatten(struct change *c, struct membership *m)
     return admit_flatten(c);
 }
 
+static void flatten_if_accepted(struct operation *op)
+{
+    struct rewrite *r = container_of(op, struct rewrite, op);
+    r->may_end_undo = find_obstructing_undo(op->volume);
+
+    const char *why_final = r->may_end_undo ? "a flatten deletes its snapshot" : NULL;
+    if (proposal_check(op->rq, (struct proposal){.volume = op->volume, .why_final = why_final}))
+        operation_change(op, begin_flatten, reply_accepted);
+}
+
 void route_flatten(struct api_request *rq)
 {
     struct rewrite *r = start(rq, LABEL_REWRITE_FLATTEN, "flatten");
@@ -204,7 +254,11 @@ void route_flatten(struct api_request *rq)
         return;
 
     r->op.change.needs_snapshots = true;
-    operation_change(&r->op, begin_flatten, reply_accepted);
+    r->may_end_undo = !json_object_get(rq->query, "accept");
+    if (r->may_end_undo)
+        operation_change(&r->op, begin_flatten, reply_accepted);
+    else
+        operation_fetch_snapshots(&r->op, r->op.volume, false, flatten_if_accepted);
 }
 
 /* ---- rollback ---- */

@@ -59,7 +59,7 @@ static struct health_facts facts_of(void *user, uint64_t volume)
 
 static double trash_share(void *user, uint64_t volume)
 {
-    return trash_share_of_snapshots(managed_peek(manager_of(user), volume));
+    return trash_share_of_snapshots(managed_peek(manager_of(user), volume), TRASH_BASES);
 }
 
 static json_t *describe_trash_entry(const struct manager *m, const struct managed_volume *v,

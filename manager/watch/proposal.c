@@ -171,6 +171,8 @@ static void describe_volume(struct outlook *o, const struct managed_volume *v)
     for_each_group(g, v)
         if (group_is_wanted(g))
             describe_group(o, &g->membership, subject);
+    if (v == o->proposal->volume && o->proposal->why_final)
+        json_put_text(subject, "why_final", o->proposal->why_final);
     json_object_set_new(o->state, group_key(v->id).text, subject);
 }
 

@@ -21,7 +21,8 @@ struct proposal {
     const struct managed_volume *volume; /* It gets `label`. Nothing else may change then. */
     const struct label *label;
     const struct write_access *access; /* That volume's new access, or NULL. */
-    bool opts_out; /* That volume also turns its property default-schedule off. */
+    const char *why_final; /* Why nothing can undo a shrink of that volume afterwards, or NULL. */
+    bool opts_out;         /* That volume also turns its property default-schedule off. */
 
     const struct inventory_node *removed_disk;
 };

@@ -42,3 +42,15 @@ export async function requestReducing(method, url, body, acceptedKinds) {
         }
     }
 }
+
+/* Only some routes can list their reductions, and the others refuse the question. So does the
+ * leader of an earlier version, on a route that has gained the parameter since. */
+export async function requestReducingIfKnown(method, url, body) {
+    try {
+        return await requestReducing(method, url, body);
+    } catch (error) {
+        if (error.unknownParameter !== "accept")
+            throw error;
+    }
+    return request(method, url, body);
+}

@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The buttons for the remedies that the manager names in a problem, a note or a refusal. The
  * manager describes each request, so the page needs no table of actions. */
-import { request } from "./api.js";
 import { ask, warn } from "./dialog.js";
 import { h } from "./dom.js";
 import { capitalize, sentence } from "./format.js";
 import { action, muted, notice, prose } from "./parts.js";
-import { requestReducing } from "./reductions.js";
+import { requestReducingIfKnown } from "./reductions.js";
 
 /**
  * @typedef {{ method: string, path: string, body?: object }} Change
@@ -14,18 +13,9 @@ import { requestReducing } from "./reductions.js";
  *     repeat_with?: string }} Remedy
  */
 
-/**
- * Only some routes can list their reductions, and the others refuse the question.
- * @param {Change} change
- */
-async function send({ method, path, body = method === "DELETE" ? undefined : {} }) {
-    try {
-        return await requestReducing(method, path, body);
-    } catch (error) {
-        if (/** @type {{ unknownParameter?: string }} */ (error).unknownParameter !== "accept")
-            throw error;
-    }
-    return request(method, path, body);
+/** @param {Change} change */
+function send({ method, path, body = method === "DELETE" ? undefined : {} }) {
+    return requestReducingIfKnown(method, path, body);
 }
 
 /**

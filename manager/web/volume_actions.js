@@ -8,7 +8,7 @@ import { notice, prose } from "./parts.js";
 import {
     parseProperties, plainFields, propertyChoices, propertyTexts, splitClients,
 } from "./properties.js";
-import { requestReducing } from "./reductions.js";
+import { requestReducing, requestReducingIfKnown } from "./reductions.js";
 import { state } from "./state.js";
 
 export const NAME_HINT = "Up to 63 letters, digits, hyphens, underscores and dots.";
@@ -200,7 +200,7 @@ export function flatten({ id, name }) {
         confirm: "Flatten",
         body: () => h("p", "The clone copies the data of its base, and stays in use meanwhile."),
         async submit() {
-            await request("POST", path`/v1/volumes/${id}/flatten`, {});
+            await requestReducingIfKnown("POST", path`/v1/volumes/${id}/flatten`, {});
             return `The volume ${name} is being flattened.`;
         },
     });

@@ -8,6 +8,7 @@
 
 #include "base/proto/layout.h"
 #include "base/proto/permit.h"
+#include "base/proto/shrink_undo.h"
 #include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 
@@ -183,12 +184,21 @@ static int check_table_change(const struct label *old_label, const struct group_
     return c->verb == TABLE_PIN ? check_settled(old_label, row, why) : 0;
 }
 
+static bool shrinks_with_snapshot(const struct membership *from,
+                                  const struct group_command *command)
+{
+    return command->table_change.verb == TABLE_SNAPSHOT &&
+           command->membership.size_blocks < from->size_blocks;
+}
+
 int rules_check(const struct membership *from, const struct group_table *table,
                 const struct group_command *command, const char **ret_why)
 {
     const struct label *old_label = &from->label, *new_label = &command->membership.label;
     if (!table_change_is_valid(&command->table_change))
         return refuse(EINVAL, "the requested change of the table is invalid", ret_why);
+    if (shrinks_with_snapshot(from, command) && new_label->level < SHRINK_UNDO_LEVEL)
+        return refuse(EINVAL, "a shrink can take a snapshot only from format level 4 on", ret_why);
 
     int error = check_label(old_label, new_label, table, ret_why);
     if (!error && starts_rewrite(old_label, new_label))
@@ -229,6 +239,14 @@ void rules_complete(const struct membership *from, struct group_command *command
     struct label *new_label = &command->membership.label;
     new_label->table_version =
         from->label.table_version + (command->table_change.verb != TABLE_KEEP);
+
+    /* S8: the holder supplies the former size, because it has the committed one. */
+    bool can_be_undone = shrinks_with_snapshot(from, command);
+    MARK_IF(can_be_undone, "volume: a shrink takes a snapshot");
+    if (command->table_change.verb == TABLE_SNAPSHOT)
+        shrink_undo_set_former_blocks(&command->table_change,
+                                      can_be_undone ? from->size_blocks : 0);
+
     /* No client will read a hidden volume, and its clones read only its snapshots. */
     if ((new_label->flags & LABEL_HIDDEN) && new_label->rewrite != LABEL_REWRITE_NONE) {
         MARK("rewrite: ends because the volume is hidden");

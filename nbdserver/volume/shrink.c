@@ -9,6 +9,7 @@
  */
 #include "base/util/mark.h"
 #include "nbdserver/volume/control_internal.h"
+#include "nbdserver/volume/rules.h"
 
 #define RETRY_NS NS_PER_S
 
@@ -60,8 +61,13 @@ static void begin_repetition(struct volume *v)
 
 bool shrink_delays(const struct volume *v, const struct group_command *command)
 {
-    return !is_trimmed(v) && (command->membership.size_blocks != v->lead->membership.size_blocks ||
-                              command->table_change.verb == TABLE_SNAPSHOT);
+    const struct membership *from = &v->lead->membership, *to = &command->membership;
+
+    /* S9: a rollback does not restore the blocks that are trimmed after its start. */
+    bool needs_trim = to->size_blocks != from->size_blocks ||
+                      command->table_change.verb == TABLE_SNAPSHOT ||
+                      rules_starts_rollback(&from->label, &to->label);
+    return needs_trim && !is_trimmed(v);
 }
 
 void shrink_complete(const struct volume *v, struct membership *to)

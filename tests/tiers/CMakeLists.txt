@@ -124,6 +124,7 @@ set(rows
   "cluster/restore_choices      nightly  -        -     60"
   "cluster/restore_outdated     nightly  -        -     60"
   "cluster/repeated             nightly  nightly  -     20"
+  "cluster/shrink_undo          full     nightly  -     6"
   "cluster/shrink_contents      nightly  nightly  -     15"
   "cluster/restore_cluster      nightly  nightly  -     25"
   "cluster/restore_cluster_s3   nightly  -        -     200"

@@ -833,10 +833,13 @@ sub volume_snapshot_rollback {
     my ($size, $volume) = (get_snapshot($export)->{size_bytes}, get_volume($disk->{volume}));
     detach_everywhere($disk, $volume, discard => 1);
     qbd({ limit_s => 0 }, qw(volume rollback --yes --quiet), $export);
+    return undef if $volume->{size_bytes} <= $size;
+
     # The guest's configuration and its saved memory expect the old size. The contents need no
     # check, because they had that size, and this node may not be allowed to read them.
-    qbd(qw(volume resize --shrink --allow-short --yes), $disk->{volume}, $size)
-        if $volume->{size_bytes} > $size;
+    my $shrunk = qbd(qw(volume resize --shrink --allow-short --yes --json), $disk->{volume}, $size);
+    # The rollback has emptied the removed range, so the shrink needs no undo.
+    delete_snapshot("$disk->{volume}\@$shrunk->{undo}{snapshot}") if $shrunk->{undo};
     return undef;
 }
 

@@ -10,6 +10,7 @@
 #include "manager/api/old_data.h"
 #include "manager/jobs/clone.h"
 #include "manager/routes/volume/referrers.h"
+#include "manager/routes/volume/shrink.h"
 #include "manager/schedule/default_schedule.h"
 #include "manager/space/admission.h"
 
@@ -32,6 +33,7 @@ struct alteration {
     struct referrers referrers; /* Before a rename. */
     struct why accepted_fence;  /* The writers whose fence the caller was asked to accept. */
     struct writers_cut_off cut_off;
+    struct shrink shrinking;
     bool has_effect; /* The label or the record was not yet as the request wants it. */
 };
 
@@ -213,6 +215,7 @@ static void note_effects(const struct alteration *a)
         why_append(&note, "this fences %s", a->cut_off.fenced.text);
     if (*a->cut_off.stopped.text)
         why_append(&note, "this stops the writes of %s", a->cut_off.stopped.text);
+    shrink_note(&a->shrinking, &note);
     TEXT_SET(a->op.rq->event_note, note.text);
 }
 
@@ -244,6 +247,7 @@ static int alter(struct change *c, struct membership *m)
     if (err < 0)
         return err;
     alter_properties(a, &m->label);
+    shrink_edit(&a->shrinking, c, &before, m);
     a->has_effect |= memcmp(m, &before, sizeof before) != 0;
 
     /* A growth that is refused must create no groups. */
@@ -313,6 +317,7 @@ static void reply_altered(struct operation *op)
     json_t *volume = overview_volume(&v, op->volume);
     json_object_set_new(volume, "warnings", overview_warnings(&v, op->volume, op->rq->body));
 
+    shrink_describe(&a->shrinking, op->rq, volume);
     referrers_warn(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
     if (a->sector_bytes)
         warn_of_sector_size(json_object_get(volume, "warnings"));
@@ -573,10 +578,17 @@ static bool check_proposal(struct alteration *a)
     struct write_access access = foresee_access(a, list);
     a->accepted_fence = writers_compare(v, managed_label(v), access).fenced;
 
+    bool shrinks =
+        a->size_bytes && (uint64_t)a->size_bytes / BLOCK_SIZE < v->first.membership.size_blocks;
+    const char *why_final =
+        shrinks && *a->shrinking.obstacle.text ? a->shrinking.obstacle.text : NULL;
+
     bool opts_out = json_is_false(json_object_get(a->op.rq->body, "default_schedule"));
-    return proposal_check(
-        a->op.rq,
-        (struct proposal){.volume = v, .label = &label, .access = &access, .opts_out = opts_out});
+    return proposal_check(a->op.rq, (struct proposal){.volume = v,
+                                                      .label = &label,
+                                                      .access = &access,
+                                                      .why_final = why_final,
+                                                      .opts_out = opts_out});
 }
 
 /* A later restore may fill the volume from this backup, so only an operator may name it. */
@@ -637,6 +649,10 @@ static void begin_alteration(struct operation *op)
     struct managed_volume *v = op->volume;
     struct api_request *rq = op->rq;
     group_follow_reports(&v->first);
+    if (a->shrink)
+        shrink_plan(&a->shrinking, v);
+    op->change.needs_snapshots = a->shrinking.snapshot.verb == TABLE_SNAPSHOT;
+
     if (!check_hosts(a) || !check_room_in_class(a) || !check_proposal(a))
         return;
 
@@ -654,8 +670,6 @@ static void begin_alteration(struct operation *op)
 
     if (a->name)
         reserve_name(a);
-    else if (a->shrink)
-        operation_refresh_members(&a->op, send_alteration);
     else if (!keeps_label)
         send_alteration(&a->op);
     else if (permission_check(v, 0, ACTION_SET, &a->op.why) < 0)
@@ -676,13 +690,15 @@ void route_change_volume(struct api_request *rq)
         return;
 
     /* Clients connect and take the writer's lock without the manager, so only a poll shows them.
-     * The room for another class depends on the present fill of the disks. */
+     * The room for another class or for a snapshot depends on the present fill of the disks. */
     bool may_cut_off =
         may_fence_in_passing(a, managed_label(v)) || json_flag(rq->body, "read_only");
     if (may_cut_off && asks_to_accept(a))
         operation_refresh_group(&a->op, v->id, begin_alteration);
     else if (asks_for(a, "class"))
         operation_refresh(&a->op, COLLECT_ROWS, begin_alteration);
+    else if (a->shrink)
+        operation_refresh_members(&a->op, begin_alteration);
     else
         begin_alteration(&a->op);
 }

@@ -16,6 +16,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/shrink_undo.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -411,7 +412,9 @@ void commands_confirm_change(struct group_session *g)
     bool is_pending_snapshot = g->change.command.table_change.verb == TABLE_SNAPSHOT &&
                                g->membership.slot == g->change.at.slot &&
                                g->membership.label.unsettled_from != 0;
-    if (is_pending_snapshot)
+
+    /* S8: a shrink succeeds with its commit. No group trims before it has the snapshot. */
+    if (is_pending_snapshot && !shrink_undo_former_blocks(&g->change.command.table_change))
         await_further_groups(g);
     else if (commands_confirm_membership(g))
         commands_end_change(g, 0, "the change is committed");

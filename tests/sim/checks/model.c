@@ -318,8 +318,10 @@ const char *model_compare_table(const struct model *m, uint64_t slot, const stru
     return n_pins != table_n_pins(t) ? "its table lacks a pin" : NULL;
 }
 
-static void take_snapshot(struct model *m, const struct table_change *c)
+/* S8: the snapshot of a shrink has the size from before its entry, whatever the entry says. */
+static void take_snapshot(struct model *m, const struct table_change *c, uint64_t former_blocks)
 {
+    MARK_IF(former_blocks > m->membership.size_blocks, "model: a shrink has a snapshot");
     for (unsigned i = 0; i < m->n_snapshots; i++)
         if (model_is_named(&m->snapshot[i], m->chosen) && !strcmp(m->snapshot[i].name, c->name))
             MODEL_FAIL(m, "a second snapshot is named %s", c->name);
@@ -333,7 +335,7 @@ static void take_snapshot(struct model *m, const struct table_change *c)
                                  .tick = m->all->tick,
                                  .n_groups = m->layout.n_groups,
                                  .e = m->chosen_e,
-                                 .size_blocks = m->membership.size_blocks,
+                                 .size_blocks = max_u64(former_blocks, m->membership.size_blocks),
                                  .unnamed_at = MODEL_NOT_YET,
                                  .deleted_at = MODEL_NOT_YET,
                                  .removed_at = MODEL_NOT_YET};
@@ -381,12 +383,12 @@ static void unpin(struct model *m, struct model *clone)
         delete_snapshot(m, clone->base, TABLE_HIDE);
 }
 
-static void change_table(struct model *m, const struct table_change *c)
+static void change_table(struct model *m, const struct table_change *c, uint64_t former_blocks)
 {
     struct model_snapshot *s = model_find_id(m, &c->id);
     struct model *clone = models_find(m->all, c->clone);
     if (c->verb == TABLE_SNAPSHOT)
-        take_snapshot(m, c);
+        take_snapshot(m, c, former_blocks);
     else if (c->verb == TABLE_UNPIN)
         unpin(m, clone);
     else if (!s || (c->verb == TABLE_DELETE ? s->removed_at : s->unnamed_at) < m->chosen)
@@ -481,9 +483,11 @@ static void apply_member(struct model *m, const uint8_t *tail)
     if (b->table_version != a->table_version + (change.verb != TABLE_KEEP))
         MODEL_FAIL(m, "the table's version goes from %u to %u", a->table_version, b->table_version);
     if (change.verb != TABLE_KEEP)
-        change_table(m, &change);
+        change_table(m, &change, was.size_blocks);
     if (m->index > 0)
         return;
+    MARK_IF(b->rollback_state == ROLLBACK_COPYING && m->membership.size_blocks > was.size_blocks,
+            "model: a rollback undoes a shrink");
     for (unsigned i = 0; i < m->n_snapshots && b->unsettled_from == 0; i++)
         if (m->snapshot[i].settled_at == 0)
             m->snapshot[i].settled_at = m->chosen;

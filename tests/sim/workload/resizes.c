@@ -3,8 +3,10 @@
 #include "tests/sim/workload/resizes.h"
 
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/shrink_undo.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
@@ -93,6 +95,17 @@ static void expect(struct resizes *z, struct resize_command *o, const struct fro
     z->full = false;
 }
 
+/* S8. The operator of the snapshots reads and deletes this one like its own. */
+static void add_snapshot(const struct resizes *z, struct group_command *command)
+{
+    command->table_change = (struct table_change){.verb = TABLE_SNAPSHOT,
+                                                  .owner = shrink_undo_owner(1),
+                                                  .id = {{(uint8_t)z->shrinks, 0x5b}},
+                                                  .created_at = 1};
+    snprintf(command->table_change.name, NAME_MAX_BYTES, "shrink%u", z->shrinks);
+    command->membership.label.level = SHRINK_UNDO_LEVEL;
+}
+
 static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
 {
     bool shrink = bytes / BLOCK_SIZE < volume_membership(f->volume)->size_blocks;
@@ -101,6 +114,9 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
     command.membership.size_blocks = bytes / BLOCK_SIZE;
     if (!snapshot_work_cover(z->run, &command.membership))
         return;
+    if (shrink && snapshot_work_takes_any(z->run) && z->shrinks % 4 != 0)
+        add_snapshot(z, &command);
+
     struct resize_command *o = must_calloc(1, sizeof *o);
     sim_bury(o);
     *o = (struct resize_command){.of = z, .bytes = bytes};

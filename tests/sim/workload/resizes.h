@@ -3,7 +3,8 @@
  *
  * The size never exceeds sizes.volume_bytes, and returns to that value after the faults. A
  * confirmed size must stay until the next resize. A truncated range must read as zeroes when the
- * volume grows again, so the history records a shrink as a zeroing. */
+ * volume grows again, so the history records a shrink as a zeroing. In a run with snapshots,
+ * most shrinks take one, which must keep that range. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_RESIZES_H
 #define QBD_TESTS_SIM_WORKLOAD_RESIZES_H
 

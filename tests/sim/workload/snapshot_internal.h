@@ -37,6 +37,9 @@ struct tended {
     uint8_t position[SIM_NODES]; /* Of that member. */
     bool wants_flatten, wants_move;
     bool is_unpinned;
+    /* A shrink was ordered. Only a rollback lets the volume grow then, because its client does not
+     * expect the zeroes. */
+    bool may_have_shrunk;
 };
 
 #define MODEL_VOLUMES_MAX 8u /* In a whole run. */

@@ -7,6 +7,7 @@
 #include <errno.h>
 #include <stdio.h>
 
+#include "base/proto/shrink_undo.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -67,10 +68,12 @@ static struct tended *find_tended(struct snapshot_work *all, uint64_t group)
 static void check_snapshot(struct tended *t, int error)
 {
     const struct model_snapshot *s = model_find_id(t->model, &t->command.table_change.id);
-    if (error ? s && error != ETIMEDOUT : !s || !s->settled_at || s->slot <= t->ordered_after)
+    bool may_be_pending = t->command.table_change.owner == shrink_undo_owner(1); /* S8 */
+    bool is_taken = s && (s->settled_at || may_be_pending) && s->slot > t->ordered_after;
+    if (error ? s && error != ETIMEDOUT : !is_taken)
         cluster_fail(cluster_of(t), "snapshot %s: the reply with error %d contradicts the log",
                      t->command.table_change.name, error);
-    else if (!error && t->client)
+    else if (!error && t->client && s->settled_at)
         clone_client_check_snapshot(t->client, s);
 }
 
@@ -485,6 +488,30 @@ static void wish_snapshot(struct tended *t, struct table_change *c)
         }
 }
 
+/* Makes the command's snapshot that of a shrink. The next wishes may undo it during its trim. */
+static void wish_shrink(struct tended *t, struct group_command *o)
+{
+    struct membership *m = &o->membership;
+    uint64_t unit = label_unit_blocks(&m->label), least = t->all->models->first_block / unit + 1;
+    if (m->size_blocks / unit <= least)
+        return;
+
+    m->size_blocks = fault_draw(&t->all->g, least, m->size_blocks / unit - 1) * unit;
+    m->label.level = SHRINK_UNDO_LEVEL;
+    m->label.token++; /* The client learns the size when it connects again. */
+    o->table_change.owner = shrink_undo_owner(1);
+    t->may_have_shrunk = true;
+    t->n_wishes += 2;
+}
+
+/* Returns the snapshot of the shrink whose range is being trimmed, or NULL. */
+static const struct model_snapshot *find_recent_shrink(const struct model *m)
+{
+    const struct model_snapshot *s = m->n_snapshots ? &m->snapshot[m->n_snapshots - 1] : NULL;
+    bool is_trimming = label_untrimmed_end(&m->membership.label) != 0;
+    return s && is_trimming && model_is_named(s, m->chosen) ? s : NULL;
+}
+
 static void wish_rollback(struct tended *t, const struct model_snapshot *s, struct group_command *o)
 {
     struct label *l = &o->membership.label;
@@ -526,7 +553,8 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s,
 
 static bool wish_growth_or_token(struct tended *t, struct membership *m)
 {
-    if (t->client && t->model->n_snapshots > 0 && m->size_blocks < t->all->models->end_block) {
+    bool may_grow = t->client && t->model->n_snapshots > 0 && !t->may_have_shrunk;
+    if (may_grow && m->size_blocks < t->all->models->end_block) {
         m->size_blocks = t->all->models->end_block;
         m->label.token++; /* The client learns the size when it connects again. */
         return cover(t, m) && m->label.rewrite != LABEL_REWRITE_ROLLBACK;
@@ -554,6 +582,10 @@ static bool plan_wish(struct tended *t, struct group_command *o)
             o->membership.label.rewrite = LABEL_REWRITE_NONE;
         return true;
     }
+    if (t->client && find_recent_shrink(t->model) && !chance(t, 4)) {
+        wish_rollback(t, find_recent_shrink(t->model), o);
+        return true;
+    }
     bool is_wide = sizes_are_wide(&all->run->scale.sizes);
     if (t->client && s && s->n_groups < t->model->layout.n_groups && chance(t, 2)) {
         MARK("operator: rolls back to a snapshot that is older than a group");
@@ -573,6 +605,8 @@ static bool plan_wish(struct tended *t, struct group_command *o)
             .verb = deletions[fault_draw(&all->g, 0, ARRAY_LEN(deletions) - 1)], .id = s->id};
     else
         wish_snapshot(t, &o->table_change);
+    if (t->client && o->table_change.verb == TABLE_SNAPSHOT && all->n_ids % 3 == 0)
+        wish_shrink(t, o);
     return true;
 }
 

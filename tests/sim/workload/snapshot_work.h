@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Snapshots and clones. A scripted operator takes and deletes snapshots, and creates further
- * volumes, most of which are clones. It flattens, rolls back, moves and deletes those. Clients read
- * the snapshots, and read and write the further volumes.
+ * volumes, most of which are clones. It flattens, shrinks, rolls back, moves and deletes those.
+ * Clients read the snapshots, and read and write the further volumes.
  *
  * In a wide run, the operator also creates and moves the further groups of all volumes, changes
  * tokens, and lets further volumes grow.

@@ -234,7 +234,7 @@ TEST(a_growth_after_a_recovery_shows_no_discarded_data)
     pass_s(5);
     power_off("d4");
     ask("%s", about_db("PATCH", SHRINK));
-    pass_s(10);
+    pass_s(30); /* The holder releases the volume, so that it cannot bring d4 up to date. */
 
     power_off("d5 d1");
     start("d4");

@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/api/snapshot_kind.h"
 #include "base/process/shell.h"
 #include "base/proto/client_list.h"
 #include "base/proto/table.h"
@@ -140,6 +141,33 @@ static int check_contents_fit(struct invocation *in, const json_t *volume, uint6
                    c.name, in->argument[0], units_size(c.used_bytes).s, c.used_bytes);
 }
 
+/* Takes the reference to `change`. The question also says if nothing can undo the shrink. */
+static json_t *send_shrink(struct invocation *in, json_t *volume, struct basis basis,
+                           json_t *change)
+{
+    struct why loss;
+    why_set(&loss, "cuts off the last %s of %s",
+            units_size(json_count(volume, "size_bytes") - json_count(change, "size_bytes")).s,
+            in->argument[0]);
+
+    return reduction_call(in, &(struct reduction_options){.basis = basis, .loss = loss.text},
+                          "PATCH", change, "/v1/volumes/%s", id_of(volume));
+}
+
+/* Returns the line that follows the result of a shrink, or "". */
+static struct why advise_undo(const struct invocation *in, const json_t *volume)
+{
+    const json_t *undo = json_object_get(volume, "undo");
+    struct why advice = {""};
+    if (undo)
+        why_set(&advice, "\nTo undo the shrink within %s, run: %s",
+                units_duration(json_count(undo, "keep_seconds") * NS_PER_S).s,
+                cluster_command(&in->cluster, "qbd volume rollback %s@%s", in->argument[0],
+                                json_text(undo, "snapshot"))
+                    .s);
+    return advice;
+}
+
 /* One attempt of qbd volume resize. */
 static int try_resize(struct invocation *in)
 {
@@ -165,9 +193,6 @@ static int try_resize(struct invocation *in)
 
     if (bytes < old && !in->option[VERB_ALLOW_SHORT] && check_contents_fit(in, volume, bytes) < 0)
         return -1;
-    if (bytes < old &&
-        verb_confirm(in, "destroys the last %s of %s", units_size(old - bytes).s, name) < 0)
-        return -1;
 
     /* A relative size and a confirmed loss depend on the old size, so that must be unchanged. */
     struct basis basis = verb_basis(in, volume, relative || bytes < old ? "name size_bytes" : "",
@@ -178,7 +203,9 @@ static int try_resize(struct invocation *in)
         json_put_flag(change, "keep_old_data", true);
     if (in->option[VERB_ZERO_OLD_DATA])
         json_put_flag(change, "zero_old_data", true);
-    volume = verb_call_if(in, basis, "PATCH", change, "/v1/volumes/%s", id_of(volume));
+    volume = bytes < old
+                 ? send_shrink(in, volume, basis, change)
+                 : verb_call_if(in, basis, "PATCH", change, "/v1/volumes/%s", id_of(volume));
     output_warnings(in->name, volume);
 
     /* Repeating a relative size could grow the volume twice, so the advice has the absolute one. */
@@ -189,7 +216,7 @@ static int try_resize(struct invocation *in)
             shell_append(&again, " --shrink --yes");
         return why_append(&in->why, "%sthis command is safe to repeat: %s",
                           relative ? "do not repeat the relative size; "
-                          : shrink ? "the data beyond the new end may be gone already; "
+                          : shrink ? "the volume may have shrunk already; "
                                    : "",
                           again.s);
     }
@@ -197,8 +224,8 @@ static int try_resize(struct invocation *in)
     bytes = max_u64(bytes, json_count(volume, "size_bytes")); /* A code needs whole stripes. */
     if (volume && in->option[VERB_WAIT] && await_growth(in, volume, bytes) < 0)
         return -1;
-    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, units_size(bytes).s,
-                         bytes);
+    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)%s", name, units_size(bytes).s,
+                         bytes, advise_undo(in, volume).text);
 }
 
 #define RESIZE_ATTEMPTS 100u
@@ -396,6 +423,24 @@ static int clone_volume(struct invocation *in)
                          in->argument[0]);
 }
 
+/* Only a manager that keeps the snapshots of shrinks has the parameter `accept` on this route. */
+static json_t *begin_flatten(struct invocation *in, json_t *volume)
+{
+    json_t *snapshots = verb_call(in, "GET", NULL, "/v1/volumes/%s/snapshots", id_of(volume));
+    if (!snapshots)
+        return NULL;
+
+    bool has_undo = false;
+    for (size_t i = 0; i < json_array_size(snapshots); i++)
+        has_undo |=
+            snapshot_kind_parse(json_text(json_array_get(snapshots, i), "kind")) == KIND_SHRINK;
+
+    json_t *body = json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL);
+    if (has_undo)
+        return reduction_call(in, NULL, "POST", body, "/v1/volumes/%s/flatten", id_of(volume));
+    return verb_call(in, "POST", body, "/v1/volumes/%s/flatten", id_of(volume));
+}
+
 static int flatten_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
@@ -412,9 +457,7 @@ static int flatten_volume(struct invocation *in)
                              name);
     }
 
-    rewrite = verb_call(in, "POST", json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL),
-                        "/v1/volumes/%s/flatten", id_of(volume));
-
+    rewrite = begin_flatten(in, volume);
     if (in->option[VERB_NO_WAIT])
         return output_result(in, rewrite, "%s is being flattened", name);
     if (!rewrite || progress_watch(in, rewrite, "volumes", id_of(volume), "flatten") < 0)
@@ -493,7 +536,9 @@ static const struct verb volume_verbs[] = {
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
      .options = {VERB_SHRINK, VERB_ALLOW_SHORT, VERB_KEEP_OLD_DATA, VERB_ZERO_OLD_DATA, VERB_WAIT,
                  VERB_YES, VERB_JSON},
-     .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
+     .details = "SIZE is the new size, such as 2T, or an increase, such as +10G. A shrink takes a "
+                "snapshot, and a rollback to it undoes the shrink. The snapshot stays as long as a "
+                "volume in the trash."},
     {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = {VERB_JSON, VERB_YES}},
     {"move", "NAME", "Move one replica to another disk", move_volume,
      .options = {VERB_FROM, VERB_TO, VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET}},
@@ -532,7 +577,7 @@ static const struct verb volume_verbs[] = {
          "snapshot is taken for it. By default, it has the properties of its origin. "
          "Lists clone several volumes at one instant, as in db,wal@monday db2,wal2."},
     {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
-     .options = {VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET, VERB_FORCE},
+     .options = {VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET, VERB_FORCE, VERB_YES},
      .details =
          "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
     {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
