@@ -54,7 +54,11 @@ static void on_open(struct disk_set *set)
 static int check_no_member(struct reactor *r, const struct datadir *d, struct why *why)
 {
     struct stopped_disk disk = {&d->superblock, d->shard};
-    struct proof p = {.set = {r, &disk, 1, on_warning, on_open}};
+    struct proof p = {.set = {.reactor = r,
+                              .disk = &disk,
+                              .n_disks = 1,
+                              .on_warning = on_warning,
+                              .on_open = on_open}};
 
     r->stopping = false;
     if (disk_set_open(&p.set, &p.doubt) == 0 && !p.is_open && uring_reactor_run(r) < 0)
