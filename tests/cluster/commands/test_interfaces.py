@@ -394,6 +394,10 @@ def use_erasure(t, call, a, target):
         require(re.search(r"erasure code: +2\+1", a.qbd("volume", "show", name).stdout), name)
         a.qbd("volume", "export", name, t.path(name))
         require(Path(t.path(name)).read_bytes() == data + bytes(4096), f"{name} differs")
+
+    coded = a.json("volume", "show", "like-backup")["id"]
+    shrunk = call("PATCH", VOLUME, {"size_bytes": 4096, "shrink": True}, id=coded)
+    require(shrunk["size_bytes"] == 8192 and shrunk["undo"], shrunk)
     require("2+1" in a.qbd("volume", "list").stdout, "the list lacks the code")
 
 

@@ -313,11 +313,24 @@ static void expect_success(struct change *c, int err)
     assert_int_equal(err, 0);
 }
 
+/* The allowance for small writes is renewed after each pause, until the reserve is used up. */
+static void use_up_emergency_space(void)
+{
+    uint64_t at = 128 * SIM_MIB, before;
+    do {
+        before = at;
+        pass_s(3);
+        while (write_bytes(at, BLOCK_SIZE) == 0)
+            at += SIM_MIB;
+    } while (at > before);
+}
+
 /* The disks have filled up between the manager's check and the command. */
 TEST(the_snapshot_yields_to_the_trim_of_its_shrink)
 {
     turn_lock_off();
     assert_true(write_mibs("db", 64) < 64);
+    use_up_emergency_space();
     disconnect_client();
 
     struct change c = {.edit = shrink_without_check, .done = expect_success, .requested = true};
