@@ -292,10 +292,15 @@ static void ask_about_device(struct attachments *a, struct attachment_socket *so
 /* Makes the attachment's socket match the request, and reports its state. Runs in the loop. */
 static void apply_request(struct attachments *a, struct request *req)
 {
+    /* A detach must learn whether the socket that it closes has lost its token. */
+    struct open_socket *entry = find_socket(a, req->record.file);
+    if (entry)
+        req->status.is_copy = attachment_socket_status(entry->socket).is_copy;
+
     if (req->is_readable)
         close_outdated(a, &req->record);
 
-    struct open_socket *entry = find_socket(a, req->record.file);
+    entry = find_socket(a, req->record.file);
     if (!entry && req->is_readable && req->record.address[0])
         entry = open_socket(a, &req->record, &req->why);
     else if (entry && req->drops_clients)
@@ -447,6 +452,7 @@ static void answer(struct attachments *a, int fd)
                                             "has_place", req.place.has_place, "is_first",
                                             req.place.has_first_connection, "candidates",
                                             (int)req.n_candidates));
+    json_put_flag(reply, "copy", req.status.is_copy);
 
     size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
     json_decref(reply);

@@ -23,6 +23,7 @@
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
 #include "nbdserver/attachments.h"
+#include "nbdserver/processes.h"
 #include "nbdserver/service/threads.h"
 #include "nbdserver/status_socket.h"
 
@@ -202,6 +203,7 @@ static int open_service(void *user, unsigned thread)
         .only_forwards = f->only_forwards,
         .connections_max = connections_max(f->size.threads),
         .admits_local = f->node.config.admits_local,
+        .boot = processes_boot(),
         .pid = (int)getpid(),
         .recall_name = name_cache_recall,
         .payload_limit_bytes = f->size.payload_bytes,

@@ -22,6 +22,7 @@
 #include "base/daemon/device_state.h"
 #include "base/daemon/node_dir.h"
 #include "base/uring/uring.h"
+#include "base/util/crc32c.h"
 #include "base/util/file.h"
 #include "base/log/log.h"
 #include "base/util/must.h"
@@ -98,6 +99,14 @@ static int store(struct socket_users_io *io, uint32_t index, const struct socket
     int err = n == ROW_BYTES ? 0 : n < 0 ? -errno : -EIO;
     pthread_mutex_unlock(&p->mutex);
     return err;
+}
+
+uint32_t processes_boot(void)
+{
+    char id[ROW_BYTES];
+    if (!file_read_text(id, sizeof id, BOOT_ID_PATH))
+        return 0;
+    return (uint32_t)max_u64(crc32c(id, strlen(id)), 1);
 }
 
 /*

@@ -7,6 +7,9 @@
 
 struct processes;
 
+/* Returns a hash of the machine's boot id that is not 0, or 0 if a sandbox hides the boot id. */
+uint32_t processes_boot(void);
+
 /* Loads the table from the directory of the sockets, and prunes it in the loop of r. *ret and its
  * table live until the process exits. Returns 0 or -errno. */
 MUST_USE int processes_open(struct reactor *r, const char *socket_dir, struct processes **ret);

@@ -22,13 +22,15 @@ struct socket_key {
     struct uuid snapshot;
 };
 
-/* One process or device at one attachment. A free row has the group 0. */
+/* One process or device at one attachment, or the standing of this boot there. A free row has the
+ * group 0. */
 struct socket_user {
     struct process_id process; /* A device has its mark in place of the serial. */
     struct socket_key key;
     uint8_t is_writer, is_fenced, is_device;
     uint8_t is_read_only; /* Only for a device. */
-    uint8_t reserved[4];
+    uint8_t standing;     /* enum boot_standing, in a row without a process. Otherwise 0. */
+    uint8_t reserved[3];
 };
 static_assert(sizeof(struct socket_user) == 64, "a row has no padding, and lies within one page");
 

@@ -240,6 +240,7 @@ struct io_vtable {
     void (*conn_recv_pause)(struct conn *, bool);
     size_t (*conn_unsent)(const struct conn *);
     struct conn_delivery (*conn_delivery)(const struct conn *);
+    uint64_t (*conn_probe)(struct conn *);
     bool (*conn_has_ended)(const struct conn *);
     void (*conn_set_low_water)(struct conn *, size_t);
     void (*conn_close)(struct conn *);
@@ -498,6 +499,14 @@ static inline bool conn_is_delivering(const struct conn *c, uint64_t end, uint64
     *mark = d.acknowledged_bytes;
 
     return has_moved && c->queued_bytes < end + conn_unsent(c) + d.pending_bytes;
+}
+
+/* Returns the time since which the peer's host has not answered, which is the present for a unix
+ * socket. From the first call on, this host asks an idle peer about once a second. A connection
+ * does not time out earlier because of that. Each call costs a system call. */
+static inline uint64_t conn_probe(struct conn *c)
+{
+    return c->reactor->io->conn_probe(c);
 }
 
 /* Returns true if this host knows that the peer has hung up, even if bytes that the peer sent

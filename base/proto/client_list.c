@@ -296,6 +296,8 @@ static bool has_grant(const struct label *l, const char *host)
 
 bool label_next_attachment(const struct label *l, struct host_token *t)
 {
+    uint32_t index = t->cursor == 0 ? 0 : t->index + 1;
+
     /* The host in `attached_to` comes first if it has no grant. It has the label's own token. */
     if (t->cursor == 0 && l->attached_to[0] && !has_grant(l, l->attached_to)) {
         *t = (struct host_token){.token = l->token, .cursor = 1};
@@ -305,7 +307,22 @@ bool label_next_attachment(const struct label *l, struct host_token *t)
     }
 
     t->admits |= (l->flags & LABEL_ADMITS_ATTACHED) && strcmp(t->host, l->attached_to) == 0;
+    t->index = index;
+    t->boot = index < LABEL_BOOTS_MAX ? label_machines(l)->boot[index] : 0;
     return true;
+}
+
+unsigned label_count_attachments(const struct label *l)
+{
+    unsigned n = 0;
+    for (struct host_token t = {0}; label_next_attachment(l, &t);)
+        n++;
+    return n;
+}
+
+bool label_attachment_is_in_use(const struct label *l, const struct host_token *t)
+{
+    return !(l->flags & LABEL_CSI) || client_list_has(label_clients(l), t->host);
 }
 
 /* Finds an attachment by its host, or by its token if `host` is NULL. */
@@ -332,17 +349,28 @@ bool label_find_token(const struct label *l, uint64_t token, struct host_token *
     return find_attachment(l, NULL, token, ret);
 }
 
+static bool shares_own_token(const struct label *l)
+{
+    return !l->attached_to[0] && !label_machines(l)->token_is_retired;
+}
+
 bool label_accepts_token(const struct label *l, uint64_t token)
 {
-    return label_find_token(l, token, NULL) || (!l->attached_to[0] && token == l->token);
+    return label_find_token(l, token, NULL) || (shares_own_token(l) && token == l->token);
 }
 
 bool label_may_exclude(const struct label *from, const struct label *to)
 {
-    for (struct host_token t = {0}; label_next_attachment(from, &t);)
+    for (struct host_token t = {0}, next; label_next_attachment(from, &t);) {
         if (!label_accepts_token(to, t.token))
             return true;
-    return strcmp(label_clients(from), label_clients(to)) != 0 || writer_lock_may_exclude(from, to);
+        if (t.boot != 0 && label_find_token(to, t.token, &next) && next.boot != t.boot)
+            return true;
+    }
+
+    bool becomes_exclusive = !from->attached_to[0] && to->attached_to[0];
+    return becomes_exclusive || strcmp(label_clients(from), label_clients(to)) != 0 ||
+           writer_lock_may_exclude(from, to);
 }
 
 /* Stores the grants and the list, and keeps the writer's lock behind them. */
@@ -400,8 +428,11 @@ bool label_set_clients(struct label *l, const char *list)
 void label_reset_attachments(struct label *l, const char *host, uint64_t token)
 {
     struct writer_lock lock = label_writer_lock(l);
-    if (writer_lock_is_held(&lock))
+    if (writer_lock_is_held(&lock) && writer_lock_applies(l))
         writer_lock_bar(l, &lock.writer);
+    writer_lock_break(l);
+    if (l->trash.keep_s == 0)
+        l->machines = (struct label_machines){.lock_place = l->machines.lock_place};
 
     char list[LABEL_CLIENTS_BYTES];
     TEXT_SET(list, label_clients(l));
@@ -431,16 +462,42 @@ bool membership_add_attachment(struct membership *m, const char *host, bool admi
     return true;
 }
 
+void label_record_boot(struct label *l, const struct host_token *t, uint32_t boot)
+{
+    assert(t->index < LABEL_BOOTS_MAX && boot != 0);
+    label_edit_machines(l)->boot[t->index] = boot;
+}
+
+/* The later hosts move up by one place, and their boots with them. */
+static void remove_boot(struct label *l, uint32_t index)
+{
+    assert(l->trash.keep_s == 0);
+    for (uint32_t i = index; i < LABEL_BOOTS_MAX; i++)
+        l->machines.boot[i] = i + 1 < LABEL_BOOTS_MAX ? l->machines.boot[i + 1] : 0;
+}
+
 void label_remove_attachment(struct label *l, const char *host, uint64_t new_token)
 {
-    struct host_token successor = {0};
-    bool is_first = *host && strcmp(l->attached_to, host) == 0;
+    struct host_token removed, successor = {0};
+    struct writer_lock lock = label_writer_lock(l);
+    if (!label_find_attachment(l, host, &removed))
+        return;
+
+    bool is_first = strcmp(l->attached_to, host) == 0;
+    bool is_last_owner = is_first && label_count_attachments(l) == 1;
+    bool leaves_no_owner = is_last_owner && !writer_lock_is_held(&lock);
+    if (leaves_no_owner || !rewrite_field(l, label_clients(l), host, NULL)) {
+        label_reset_attachments(l, "", new_token);
+        return;
+    }
+
+    remove_boot(l, removed.index);
+    if (is_last_owner)
+        label_edit_machines(l)->token_is_retired = true;
 
     /* The next host with a grant becomes `attached_to`. Without one, the volume becomes shared. */
-    if (!rewrite_field(l, label_clients(l), host, NULL) ||
-        (is_first && !next_grant(l, &successor))) {
-        label_reset_attachments(l, "", new_token);
-    } else if (is_first) {
+    if (is_first) {
+        next_grant(l, &successor);
         TEXT_SET(l->attached_to, successor.host);
         l->flags &= ~LABEL_ADMITS_ATTACHED;
     }
@@ -458,6 +515,13 @@ bool membership_revives_token(const struct membership *from, const struct label 
                                                           : t.token != next_token(from))
             return true;
 
-    bool was_shared = !from->label.attached_to[0], is_shared = !to->attached_to[0];
-    return was_shared != is_shared;
+    /* H6: only the writer that has the lock may stay while the volume becomes exclusive. */
+    struct writer_lock lock = label_writer_lock(to);
+    if (!from->label.attached_to[0] && to->attached_to[0])
+        return !writer_lock_is_held(&lock);
+
+    /* A deletion clears the mark of a retired token, but such a volume admits no client again. */
+    bool is_gone = to->state == LABEL_DELETED || ((to->flags & LABEL_HIDDEN) && !to->trash.keep_s);
+    bool was_retired = label_machines(&from->label)->token_is_retired;
+    return shares_own_token(to) && !shares_own_token(&from->label) && !(is_gone && was_retired);
 }

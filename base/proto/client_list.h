@@ -81,6 +81,8 @@ struct host_token {
     char host[NAME_MAX_BYTES];
     uint64_t token;
     bool admits;     /* An operator has attached the host, so it needs no element in the list. */
+    uint32_t index;  /* Its place among the attached hosts. */
+    uint32_t boot;   /* The boot that may write with the token, or 0 if none is recorded. */
     uint32_t cursor; /* Private to label_next_attachment(). */
 };
 
@@ -95,9 +97,13 @@ bool label_next_attachment(const struct label *label, struct host_token *t);
 /* These functions return false if there is no such attachment. `ret` may be NULL. */
 bool label_find_attachment(const struct label *label, const char *host, struct host_token *ret);
 bool label_find_token(const struct label *label, uint64_t token, struct host_token *ret);
+unsigned label_count_attachments(const struct label *label);
+/* Returns false for a token that is left over, because the CSI driver has unpublished its node. */
+bool label_attachment_is_in_use(const struct label *label, const struct host_token *t);
 /* Returns true for the token of an attached host, and for the label's token of a shared volume. */
 bool label_accepts_token(const struct label *label, uint64_t token);
-/* Returns true if `to` has another list than `from`, or ends a token or the writer's lock. */
+/* Returns true if `to` has another list than `from`, ends a token or the writer's lock, or passes
+ * one of them to another machine. */
 bool label_may_exclude(const struct label *from, const struct label *to);
 
 /* Ends all tokens, and bars the writer that has the lock. The volume becomes exclusive to `host`,
@@ -106,11 +112,14 @@ void label_reset_attachments(struct label *label, const char *host, uint64_t tok
 /* Gives a token to a host that has none. `m` must be an edit of the committed membership, whose
  * slot makes the token unique. Returns false, and changes nothing, if the label has no room. */
 MUST_USE bool membership_add_attachment(struct membership *m, const char *host, bool admits);
+/* Lets only this boot write with the token. t->index must be below LABEL_BOOTS_MAX. */
+void label_record_boot(struct label *label, const struct host_token *t, uint32_t boot);
 /* Ends the host's token, if it has one. When the last host of an exclusive volume leaves, the
- * volume becomes shared under `new_token`, which must be random. */
+ * volume becomes shared under `new_token`, which must be random. If a client has the writer's lock
+ * then, the label's token is retired instead, so that this client stays connected. */
 void label_remove_attachment(struct label *label, const char *host, uint64_t new_token);
 /* Returns true if `to` accepts a token that may have ended before `from`, or makes the volume
- * shared or exclusive while its clients stay connected. */
+ * exclusive while clients without the writer's lock stay connected. */
 bool membership_revives_token(const struct membership *from, const struct label *to);
 
 #endif

@@ -82,7 +82,11 @@ static bool rewrite_is_valid(const struct label *l)
 static bool label_is_valid(const struct label *l)
 {
     if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !label_clients_are_valid(l) ||
-        !TEXT_IS_ASCII(l->trash.name) || !TEXT_IS_ASCII(l->disk_class))
+        !TEXT_IS_ASCII(l->disk_class))
+        return false;
+
+    bool has_machines = l->level >= MACHINES_LEVEL && l->trash.keep_s == 0;
+    if (!has_machines && !TEXT_IS_ASCII(l->trash.name))
         return false;
     if (l->state > LABEL_DELETED || l->n_replicas > MEMBERS_MAX)
         return false;

@@ -184,12 +184,27 @@ struct rate_limit {
     uint32_t kib_per_s;
 };
 
-/* Describes a hidden volume that can still be undeleted. It is all zero for any other volume. */
+/* Describes a hidden volume that can still be undeleted. Any other volume has the keep_s 0. */
 struct trash_entry {
     uint32_t keep_s;           /* How long the volume stays in the trash. */
     uint32_t deleted_s;        /* Since the epoch. The expiry does not depend on it. */
     char name[NAME_MAX_BYTES]; /* The name that the volume had. */
 };
+
+/* The level from which a credential writes from one machine (docs/internals/machines.md). */
+#define MACHINES_LEVEL 4u
+#define LABEL_BOOTS_MAX 16u
+
+/* The machines that write with the volume's credentials. 0 means that none is recorded. A volume in
+ * the trash has no writers, so this struct takes the place of struct trash_entry. */
+struct label_machines {
+    uint32_t zero;            /* It overlaps trash_entry.keep_s. */
+    uint32_t lock_place : 31; /* See struct writer_claim. It stays after a release. */
+    /* The label's own token has ended, although the volume is shared and has no new one. */
+    uint32_t token_is_retired : 1;
+    uint32_t boot[LABEL_BOOTS_MAX]; /* For the attached hosts, in their order (client_list.h). */
+};
+static_assert(sizeof(struct label_machines) == sizeof(struct trash_entry), "they share a place");
 
 #define SPANS_MAX 18u
 #define LAYOUT_WIDTH_MAX 8u
@@ -258,7 +273,10 @@ struct label {
     };
     struct span span[SPANS_MAX]; /* Unused spans are zero. */
     struct rate_limit limit;
-    struct trash_entry trash;
+    union {
+        struct trash_entry trash;       /* If its keep_s is not 0. */
+        struct label_machines machines; /* Otherwise. See label_machines(). */
+    };
     char disk_class[DISK_CLASS_BYTES]; /* The class of the disks that it may use, or "" for all. */
     /* See base/proto/client_list.h and writer_lock.h. It is the last field, because a disk stores
      * its end apart. */
@@ -360,6 +378,21 @@ static inline bool label_snapshot_is_pending(const struct label *lead, uint64_t 
 static inline bool label_is_in_trash(const struct label *l)
 {
     return l->trash.keep_s > 0 && l->state == LABEL_LIVE;
+}
+
+/* Returns zeroes for a volume in the trash. */
+static inline const struct label_machines *label_machines(const struct label *l)
+{
+    static const struct label_machines none;
+    return l->trash.keep_s == 0 ? &l->machines : &none;
+}
+
+/* Returns the struct for a change, which gives the label MACHINES_LEVEL. */
+static inline struct label_machines *label_edit_machines(struct label *l)
+{
+    assert(l->trash.keep_s == 0);
+    l->level = (uint8_t)max_u64(l->level, MACHINES_LEVEL);
+    return &l->machines;
 }
 
 static inline uint32_t label_sector_bytes(const struct label *l)

@@ -38,6 +38,7 @@ enum nbd_option_type {
     NBD_OPT_EXTENDED_HEADERS = 11,
     /* Not in the specification. A client host asks for the managers (docs/internals/trust.md). */
     NBD_OPT_QBD_MANAGERS = 0x7161,
+    NBD_OPT_QBD_BOOT = 0x7162, /* Not in the specification. Its data is struct nbd_boot. */
 };
 
 enum nbd_option_reply_type {
@@ -137,12 +138,36 @@ static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: le
 
 /* The refusals of an export on which a program acts. Other processes read these numbers. */
 enum nbd_refusal {
-    NBD_REFUSAL_OTHER = 0,       /* There is no refusal, or it has no code. */
-    NBD_REFUSAL_STALE_TOKEN = 1, /* The token will never be valid again. */
-    NBD_REFUSAL_NOT_LISTED = 2,  /* The volume's list of clients lacks the client. */
-    NBD_REFUSAL_NO_VOLUME = 3,   /* No disk has a volume with this id. */
-    NBD_REFUSAL_NO_SNAPSHOT = 4, /* A majority has confirmed that the snapshot does not exist. */
-    NBD_REFUSAL_REMOVED = 5,     /* The client's host or its front end has left the cluster. */
+    NBD_REFUSAL_OTHER = 0,         /* There is no refusal, or it has no code. */
+    NBD_REFUSAL_STALE_TOKEN = 1,   /* The token will never be valid again. */
+    NBD_REFUSAL_NOT_LISTED = 2,    /* The volume's list of clients lacks the client. */
+    NBD_REFUSAL_NO_VOLUME = 3,     /* No disk has a volume with this id. */
+    NBD_REFUSAL_NO_SNAPSHOT = 4,   /* A majority has confirmed that the snapshot does not exist. */
+    NBD_REFUSAL_REMOVED = 5,       /* The client's host or its front end has left the cluster. */
+    NBD_REFUSAL_OTHER_MACHINE = 6, /* The token is valid, but belongs to another machine. */
+    /* The same boot writes from another address. Only a relay connection gets this code. */
+    NBD_REFUSAL_OTHER_ADDRESS = 7,
+};
+
+/* Returns true if the refusal proves that this machine can never write with its token again. */
+static inline bool nbd_refusal_ends_attachment(enum nbd_refusal code)
+{
+    return code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_OTHER_MACHINE;
+}
+
+/* What a machine knows about its right to the token of an attachment, since it has booted
+ * (docs/internals/machines.md). Later builds read these numbers. */
+enum boot_standing {
+    BOOT_NO_ATTACHMENT = 0, /* The connection is not that of an attachment. */
+    BOOT_IS_NEW = 1,        /* It may take the token over from an earlier boot. */
+    BOOT_HAS_WRITTEN = 2,   /* It was admitted for writing, so any other boot is a later one. */
+    BOOT_IS_COPY = 3,       /* It was refused because of another machine. */
+};
+
+/* A relay connection names the boot of its front end's machine. */
+struct NBD_PACKED nbd_boot {
+    uint32_t boot;     /* A hash of the kernel's boot id, which is not 0. */
+    uint32_t standing; /* enum boot_standing */
 };
 
 /* The fencing token and the ticket with which the holder has admitted a relay connection. */

@@ -128,7 +128,7 @@ uint32_t label_conditions(const struct label *l)
         [IS_FLATTENING] = l->rewrite == LABEL_REWRITE_FLATTEN,
         [IS_ATTACHED] = l->attached_to[0],
         [IS_SHARED] = !l->attached_to[0] && label_next_attachment(l, &first),
-        [IS_LOCKED] = writer_lock_is_held(&lock),
+        [IS_LOCKED] = writer_lock_is_held(&lock) && writer_lock_applies(l),
         [IS_READ_ONLY] = l->flags & LABEL_READ_ONLY,
     };
 
@@ -162,9 +162,11 @@ static uint32_t lifetime_actions(const struct label *a, const struct label *b, s
                    : b->state == LABEL_LIVE  ? ACTION_FINISH_CREATION
                                              : ACTION_UNKNOWN;
 
+    /* Outside the trash, the entry's place has the machines, which no condition restricts. */
+    bool has_entry = a->trash.keep_s != 0 || b->trash.keep_s != 0;
     if (was_hidden && !is_hidden)
         actions |= ACTION_UNDELETE;
-    else if (was_hidden != is_hidden || DIFFERS(trash))
+    else if (was_hidden != is_hidden || (has_entry && DIFFERS(trash)))
         actions |= label_is_in_trash(b) ? ACTION_TRASH : ACTION_DESTROY;
 
     TAKE(name);
@@ -291,6 +293,7 @@ void permit_explain(enum volume_condition c, const struct label *l, struct why *
 {
     struct host_token first = {0};
     struct writer_lock lock = label_writer_lock(l);
+    struct writer_name writer = writer_whole_name(l, &lock.writer);
     size_t used = 0;
     label_next_attachment(l, &first);
 
@@ -301,7 +304,7 @@ void permit_explain(enum volume_condition c, const struct label *l, struct why *
         else if (strncmp(at, "HOST", strlen("HOST")) == 0)
             value = first.host;
         else if (strncmp(at, "WRITER", strlen("WRITER")) == 0)
-            value = lock.writer.name;
+            value = writer.s;
 
         used += (size_t)snprintf(why->text + used, sizeof why->text - used, "%.*s",
                                  value ? NAME_MAX_BYTES : 1, value ? value : at);

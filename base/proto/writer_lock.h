@@ -13,10 +13,10 @@
 /* Identifies all clients without a certificate in a cluster that runs on one machine. */
 #define WRITER_ON_LOOPBACK CLIENT_PLAIN "127.0.0.1/32"
 
-/* A machine, as far as qbd can tell machines apart. */
+/* A credential, or the address of a client that has none. */
 struct writer {
     uint32_t id;                  /* A hash of the element that admits only it. 0 means none. */
-    char name[WRITER_NAME_BYTES]; /* For people. A long name is cut. */
+    char name[WRITER_NAME_BYTES]; /* A long name is cut. See writer_whole_name(). */
 };
 
 struct writer_lock {
@@ -34,6 +34,7 @@ static_assert(sizeof(struct writer_lock) == LABEL_SPARE_BYTES, "the lock fills t
 /* The facts about a connection from which the lock decides whether it may write. */
 struct writer_claim {
     struct writer writer; /* All zero if the lock does not concern the connection. */
+    uint32_t place;       /* Tells the machines of one writer apart. See writer_place_of(). */
     uint32_t serial;      /* That of the lock when the connection was first admitted. */
     bool reconnects;      /* The client uses +single, so it connects again and keeps its cache. */
 };
@@ -43,6 +44,26 @@ enum writer_verdict { WRITER_MAY_WRITE, WRITER_NEEDS_LOCK, WRITER_REFUSED };
 /* `element` is an element of a list of clients that admits one client. */
 struct writer writer_of_element(const char *element);
 bool writer_equal(const struct writer *a, const struct writer *b);
+/* Returns a hash of a machine's address, which has 31 bits and is not 0. */
+uint32_t writer_place_of(const char *address);
+
+static inline bool writer_is_same_machine(const struct writer_claim *a,
+                                          const struct writer_claim *b)
+{
+    return writer_equal(&a->writer, &b->writer) && a->place == b->place;
+}
+
+struct writer_name {
+    char s[2 * NAME_MAX_BYTES];
+};
+
+static inline bool writer_name_may_be_cut(const struct writer *writer)
+{
+    return strlen(writer->name) == WRITER_NAME_BYTES - 1;
+}
+
+/* Returns the writer's name, and completes a cut one from the label's list of clients. */
+struct writer_name writer_whole_name(const struct label *label, const struct writer *writer);
 
 /* A list of clients that an early version has stored may be too long to leave room for a lock. */
 bool label_has_room_for_lock(const struct label *label);
@@ -56,6 +77,15 @@ static inline bool writer_lock_is_held(const struct writer_lock *lock)
     return lock->writer.name[0];
 }
 
+/* Returns false while any number of machines may write. A lock that is held then only remembers the
+ * machine that gets it back (L9). */
+static inline bool writer_lock_applies(const struct label *label)
+{
+    return !(label->flags & LABEL_MULTI_WRITER) || label->attached_to[0];
+}
+
+/* Returns true if the lock is held by the claim's writer, and not by another of its machines. */
+bool writer_lock_is_held_by(const struct label *label, const struct writer_claim *claim);
 bool writer_lock_bars(const struct writer_lock *lock, const struct writer *writer);
 unsigned label_count_bars(const struct label *label);
 /* Decides about a write. The caller knows that the cluster has WRITER_LOCK_LEVEL. */
@@ -67,12 +97,16 @@ bool writer_lock_may_exclude(const struct label *from, const struct label *to);
 /* Returns true if the list has an element that admits the writer. */
 bool writer_is_listed(const struct writer *writer, const char *list);
 
-/* The lock must be free, and the label must have room. */
-void writer_lock_take(struct label *label, const struct writer *writer);
+/* Gives the lock to a machine, in place of any other. The label must have room. With the place 0,
+ * it belongs to all machines of the writer, until writer_lock_record_place() names one. */
+void writer_lock_take(struct label *label, const struct writer *writer, uint32_t place);
+void writer_lock_record_place(struct label *label, uint32_t place);
 /* Ends the lock, if it is held. The writer's other connections may take it again. */
 void writer_lock_release(struct label *label);
 /* Ends the lock, if it is held. No connection that is open now may ever write. */
 void writer_lock_break(struct label *label);
+/* Does the same even if the lock is free. The label must have room. */
+void writer_lock_outdate_claims(struct label *label);
 /* Breaks the lock if this writer has it, and keeps the writer from taking it again. */
 void writer_lock_bar(struct label *label, const struct writer *writer);
 /* Returns false if the writer was not barred. */

@@ -83,6 +83,25 @@ bool principal_find_host(const struct book *b, const char *name, struct node *re
     return false;
 }
 
+struct writer_name principal_writer_name(const struct book *b, const struct label *label,
+                                         const struct writer *writer)
+{
+    struct writer_name name = writer_whole_name(label, writer);
+    struct node n;
+    for (uint32_t cursor = 0; writer_name_may_be_cut(writer) && principal_next(b, &cursor, &n);)
+        if (writer_of_element(n.name).id == writer->id)
+            TEXT_SET(name.s, n.name);
+    return name;
+}
+
+struct writer_name principal_locked_writer(const struct book *b, const struct label *label)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    if (!writer_lock_applies(label))
+        return (struct writer_name){""};
+    return principal_writer_name(b, label, &lock.writer);
+}
+
 struct node principal_make_operator(const struct node *host, const struct pki_digest *key)
 {
     struct node n = principal_make(host->name, PRINCIPAL_STORAGE, key);

@@ -6,6 +6,7 @@
 #ifndef QBD_BASE_RPC_PRINCIPAL_H
 #define QBD_BASE_RPC_PRINCIPAL_H
 
+#include "base/proto/writer_lock.h"
 #include "base/rpc/book.h"
 #include "base/tls/tls.h"
 
@@ -23,6 +24,11 @@ bool principal_find(const struct book *b, const struct pki_digest *key, struct n
 bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret);
 /* Finds the present key of the host with this name. */
 bool principal_find_host(const struct book *b, const char *name, struct node *ret);
+/* Like writer_whole_name(), but it also finds a client that the list admits only with `all`. */
+struct writer_name principal_writer_name(const struct book *b, const struct label *label,
+                                         const struct writer *writer);
+/* Returns the whole name of the writer whose lock is in force, or "". */
+struct writer_name principal_locked_writer(const struct book *b, const struct label *label);
 /* Returns true if the host runs a manager, or is about to start its first. A demoted host keeps the
  * role of its entry. */
 bool principal_runs_manager(const struct book *b, const struct node *host);

@@ -141,15 +141,37 @@ static struct uconn *conn_new(struct uring *u, int fd)
     return c;
 }
 
+#define KEEPALIVE_TIMEOUT_S 240
+
 /* A peer whose host lost power never closes the connection. Probe a silent peer, and time out
- * after a few minutes. */
-static void keep_alive(int fd)
+ * after four minutes. */
+static void keep_alive(int fd, int idle_s, int interval_s)
 {
-    int one = 1, idle_s = 60, interval_s = 20, tries = 9;
+    int one = 1, tries = (KEEPALIVE_TIMEOUT_S - idle_s) / interval_s;
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &tries, sizeof tries);
     (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &one, sizeof one);
+}
+
+uint64_t uring_conn_probe(struct conn *conn)
+{
+    struct uconn *c = uconn_of(conn);
+    struct tcp_info info = {0};
+    uint64_t now = io_now(conn->reactor);
+    if (c->is_unix)
+        return now;
+    if (c->state != CONN_OPEN)
+        return conn->received_ns;
+
+    /* Linux allows at most 127 tries, so unanswered probes cannot be more frequent. */
+    if (!c->is_probed)
+        keep_alive(c->fd, 1, 2);
+    c->is_probed = true;
+
+    if (getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof info}) < 0)
+        return conn->received_ns;
+    return minus_u64(now, min_u64(info.tcpi_last_ack_recv, info.tcpi_last_data_recv) * NS_PER_MS);
 }
 
 static void set_socket_options(struct uconn *c, int family)
@@ -162,7 +184,7 @@ static void set_socket_options(struct uconn *c, int family)
         /* Bytes in the kernel cannot be overtaken. This does not limit the bytes in flight. */
         (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){KERNEL_UNSENT_BYTES},
                          sizeof(int));
-        keep_alive(fd);
+        keep_alive(fd, 60, 20);
         return;
     }
 

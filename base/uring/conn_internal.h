@@ -117,6 +117,7 @@ struct uconn {
     int err;
     int connect_err; /* the most informative failure among the addresses tried so far */
     unsigned ops;    /* the number of operations in flight */
+    bool is_probed;  /* conn_probe() has made the keepalive probes frequent. */
     bool is_unix;
     bool finishing;     /* The queued bytes are sent, and then the connection closes. */
     bool lingering;     /* All bytes are sent, and input is discarded until the peer closes. */

@@ -415,6 +415,7 @@ static const struct io_vtable uring_io = {
     .conn_recv_into = uring_conn_recv_into,
     .conn_recv_pause = uring_conn_recv_pause,
     .conn_delivery = uring_conn_delivery,
+    .conn_probe = uring_conn_probe,
     .conn_unsent = uring_conn_unsent,
     .conn_has_ended = uring_conn_has_ended,
     .conn_set_low_water = uring_conn_set_low_water,

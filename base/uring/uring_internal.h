@@ -235,6 +235,7 @@ void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n);
 void uring_conn_recv_into(struct conn *conn, void *ptr, size_t len);
 void uring_conn_recv_pause(struct conn *conn, bool on);
 struct conn_delivery uring_conn_delivery(const struct conn *conn);
+uint64_t uring_conn_probe(struct conn *conn);
 size_t uring_conn_unsent(const struct conn *conn);
 bool uring_conn_has_ended(const struct conn *conn);
 void uring_conn_set_low_water(struct conn *conn, size_t bytes);

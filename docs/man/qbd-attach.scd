@@ -37,6 +37,9 @@ volume, needs no TLS, and returns by itself after a reboot. The device service k
 *nbd-client*(8) connects to it without *-C* and *-nonetlink*. *--list* names such devices, with
 *--json* in the members _kept_devices_, _unkept_devices_ and _failed_devices_.
 
+A copy of this machine has the same attachments, and is refused while this one uses the volume.
+After a reboot, the first connection can wait for 10 seconds, until a copy is ruled out.
+
 Before Linux 6.14, except for 6.1, the command removes the device's I/O scheduler, with which the
 driver can return wrong data. From 6.6 to 6.13, it fails if it cannot, as with a read-only _/sys_.
 

@@ -5,7 +5,7 @@
  * catalog follows its check in the same callback. A change of a volume is checked against the
  * membership that its compare-and-swap replaces. */
 #include "base/api/property.h"
-#include "base/proto/writer_lock.h"
+#include "base/rpc/principal.h"
 #include "base/api/expectation.h"
 #include "manager/api/operation.h"
 
@@ -80,7 +80,8 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
     json_object_set_new(o, "rollback", health_rollback(l));
     json_object_set(o, "keep-trash", json_object_get(settings, "keep-trash"));
     json_put_text(o, "name", l->name);
-    json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(l).writer.name));
+    json_object_set_new(o, "writer",
+                        json_text_or_null(principal_locked_writer(v->manager->book, l).s));
     json_put_count(o, "snapshots_version", l->table_version);
     json_put_count(o, "clones", count_clones(v));
     json_put_count(o, "snapshots",

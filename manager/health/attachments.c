@@ -237,9 +237,30 @@ static void check_attachment(const struct health_input *in, const struct label *
                          health_advice_for_daemons(in, host, t->advice).s, "%s", t->message);
 }
 
+static void check_copies(const struct health_input *in, const struct inventory_group *g,
+                         struct problems *p)
+{
+    struct credential_conflict c;
+    if (!health_find_conflict(in->inventory, g->id, &c))
+        return;
+
+    problems_add(p, HEALTH_WARNING, "credential_copied", c.credential,
+                 advice_format(
+                     "Stop the machine that is the copy, or %s. The problem ends ten minutes after "
+                     "the last refusal.",
+                     c.is_host ? "let it join the cluster under its own name"
+                               : "give it its own certificate")
+                     .s,
+                 "two machines use this %s: the one at %s may not write, because %s%s does",
+                 c.is_host ? "host's attachment" : "client's credential", c.refused,
+                 *c.owner ? "the one at " : "another one", c.owner);
+}
+
 void health_check_attachments(const struct health_input *in, const struct inventory_group *g,
                               struct problems *p)
 {
+    check_copies(in, g, p);
+
     struct attachment_states all = health_attachments(in, g);
     for (size_t i = 0; i < all.n; i++)
         check_attachment(in, &g->membership.label, all.at[i].host, all.at[i].state, p);

@@ -3,7 +3,7 @@
 #include "base/api/claim.h"
 #include "base/api/property.h"
 #include "base/proto/erasure.h"
-#include "base/proto/writer_lock.h"
+#include "base/rpc/principal.h"
 #include "manager/health/health_internal.h"
 
 #include <stdlib.h>
@@ -363,7 +363,8 @@ static void add_clients(json_t *o, const struct health_input *in, const struct i
 
     json_object_set_new(o, "attached_hosts", hosts);
     json_object_set_new(o, "attachments", health_describe_attachments(in, g));
-    json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(label).writer.name));
+    json_object_set_new(o, "writer",
+                        json_text_or_null(principal_locked_writer(in->inventory->book, label).s));
     json_put_flag(o, "writer_connected", health_writer_is_connected(in->inventory, g));
     json_put_count(o, "barred_writers", label_count_bars(label));
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));

@@ -52,6 +52,16 @@ struct attachment_states health_attachments(const struct health_input *in,
                                             const struct inventory_group *g);
 /* Returns the member `attachments` of a VOLUME (openapi.json). */
 json_t *health_describe_attachments(const struct health_input *in, const struct inventory_group *g);
+/* Two machines that have recently presented one credential. The texts belong to the inventory. */
+struct credential_conflict {
+    const char *credential, *refused;
+    const char *owner; /* "" if that machine is not connected. */
+    int is_host;       /* The credential is the token of this host. */
+};
+bool health_find_conflict(const struct inventory *inv, uint64_t id,
+                          struct credential_conflict *ret);
+/* Adds the hosts that write to the volume with a token for which no boot is recorded. */
+void health_add_hosts_without_boot(const struct inventory *inv, uint64_t id, json_t *set);
 void health_check_attachments(const struct health_input *in, const struct inventory_group *g,
                               struct problems *p);
 /* Returns true if the volume is exclusive, and one of its hosts is down. */

@@ -4,7 +4,7 @@
 
 #include <stdarg.h>
 
-#include "base/proto/writer_lock.h"
+#include "base/rpc/principal.h"
 
 /* An empty message adds no note. */
 PRINTF_LIKE(3, 4) static void add_note(json_t *notes, const char *code, const char *format, ...)
@@ -130,11 +130,27 @@ static void note_work(json_t *notes, const struct health_input *in, const struct
                  t->drafts.n, t->drafts.example->name);
 }
 
-static void note_attachments(json_t *notes, const struct totals *t)
+/* Names the first few keys of the set. */
+static struct advice name_hosts(json_t *hosts)
+{
+    struct advice list = {""};
+    const char *host;
+    json_t *ignored;
+    unsigned n = 0;
+
+    json_object_foreach(hosts, host, ignored) {
+        if (n++ == UNFENCED_NAMED)
+            return advice_format("%s and more", list.s);
+        list = advice_format("%s%s%s", list.s, *list.s ? ", " : "", host);
+    }
+    return list;
+}
+
+static void note_attachments(json_t *notes, const struct health_input *in, const struct totals *t)
 {
     if (t->migrating.example)
         add_note(notes, "attached_twice",
-                 "exclusive volumes that two hosts can write to: %" PRIu64
+                 "exclusive volumes that two machines can write to: %" PRIu64
                  ", such as %s; unless its guest is migrating, detach it on the host that does not "
                  "run the guest",
                  t->migrating.n, t->migrating.example->name);
@@ -144,6 +160,12 @@ static void note_attachments(json_t *notes, const struct totals *t)
                  "a fence may not be final for these attachments, which share a token: %s%s; "
                  "detach them and attach them again",
                  t->unfenced, t->n_unfenced > UNFENCED_NAMED ? " and more (" SEE_VOLUMES ")" : "");
+
+    if (json_object_size(t->hosts_without_boot) > 0)
+        add_note(notes, "no_boot_id",
+                 "a copy of these hosts could write beside them: %s; upgrade qbd there. A volume "
+                 "protects only the first %u hosts that share it",
+                 name_hosts(t->hosts_without_boot).s, LABEL_BOOTS_MAX);
 
     if (t->unconnected.example)
         add_note(notes, "host_not_connected",
@@ -157,7 +179,7 @@ static void note_attachments(json_t *notes, const struct totals *t)
                  "volumes whose writer has the lock but no connection: %" PRIu64
                  ", such as %s with %s; unless that machine will connect again, " DO_FENCE_ALL,
                  t->absent_writers.n, t->absent_writers.example->name,
-                 label_writer_lock(t->absent_writers.example).writer.name,
+                 principal_locked_writer(in->inventory->book, t->absent_writers.example).s,
                  t->absent_writers.example->name, t->absent_writers.id);
 }
 
@@ -183,7 +205,7 @@ json_t *notes_describe(const struct health_input *in, const struct totals *t)
     note_deleted_volumes(notes, t);
     note_backups(notes, in, t);
     note_work(notes, in, t);
-    note_attachments(notes, t);
+    note_attachments(notes, in, t);
 
     if (!in->leader && t->disks.n_up < t->disks.n)
         add_note(notes, "incomplete",

@@ -58,7 +58,8 @@ struct totals totals_begin(const struct health_input *in)
                        .frontends = count_daemons(&inv->frontends),
                        .disks = count_daemons(&inv->disks),
                        .hosts_with_disks = json_object(),
-                       .attachments = json_object()};
+                       .attachments = json_object(),
+                       .hosts_without_boot = json_object()};
 
     for (uint32_t i = 0; i < inv->disks.n; i++)
         if (!inventory_is_removed(inv->disks.at[i]))
@@ -73,6 +74,7 @@ void totals_free(struct totals *t)
 {
     json_decref(t->hosts_with_disks);
     json_decref(t->attachments);
+    json_decref(t->hosts_without_boot);
 }
 
 /* ---- volumes ---- */
@@ -139,13 +141,11 @@ static void count_part(const struct health_input *in, struct totals *t, const st
 static void count_attachments(const struct health_input *in, struct totals *t,
                               const struct inventory_group *g)
 {
-    /* An exclusive volume has two hosts while its guest migrates. */
+    /* An exclusive volume has two machines while its guest migrates. */
     const struct label *label = &g->membership.label;
-    unsigned n_hosts = 0;
-    for (struct host_token h = {0}; label_next_attachment(label, &h);)
-        n_hosts++;
-    if (label->attached_to[0] && n_hosts > 1)
+    if (label->attached_to[0] && label_count_attachments(label) + label_is(label, IS_LOCKED) > 1)
         note(&t->migrating, g);
+    health_add_hosts_without_boot(in->inventory, g->id, t->hosts_without_boot);
 
     struct attachment_states all = health_attachments(in, g);
     for (size_t i = 0; i < all.n; i++) {

@@ -53,6 +53,7 @@ struct totals {
     struct noted_volumes drafts, unconnected, migrating, deleted_claims, absent_writers;
     struct noted_volumes pending; /* It counts their pending snapshots. */
     json_t *attachments;          /* A state -> the number of attachments in it. */
+    json_t *hosts_without_boot;   /* A set of the hosts whose token names no boot. */
     uint64_t n_unfenced;
     char unfenced[UNFENCED_NAMED * (2 * NAME_MAX_BYTES + 8)];
     uint64_t n_open_shares;

@@ -17,7 +17,9 @@ enum {
     AT_DIRECT,
     AT_WRITERS_ARE_LOCAL,
     AT_LOCK_HAS_CONNECTION,
-    AT_LOCK_IS_OFF
+    AT_LOCK_IS_OFF,
+    AT_CONFLICT,
+    AT_HOSTS_WITHOUT_BOOT
 };
 
 struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
@@ -61,8 +63,8 @@ json_t *health_volume_writers(const struct health_input *in, uint64_t id)
     return writers;
 }
 
-/* Returns true if any front end has set this element in its usage of the volume. */
-static bool any_frontend_says(const struct inventory *inv, uint64_t id, size_t at)
+/* Returns this element of the volume's usage from a front end that has set it, or NULL. */
+static json_t *any_frontend_says(const struct inventory *inv, uint64_t id, size_t at)
 {
     char key[24];
     snprintf(key, sizeof key, "%" PRIu64, id);
@@ -70,10 +72,24 @@ static bool any_frontend_says(const struct inventory *inv, uint64_t id, size_t a
     for (uint32_t i = 0; i < inv->frontends.n; i++) {
         const struct inventory_node *n = inv->frontends.at[i];
         json_t *usage = json_object_get(json_object_get(n->status.json, "usage"), key);
-        if (n->up && json_is_true(json_array_get(usage, at)))
-            return true;
+        json_t *element = json_array_get(usage, at);
+        if (n->up && (json_is_true(element) || json_array_size(element) > 0))
+            return element;
     }
-    return false;
+    return NULL;
+}
+
+bool health_find_conflict(const struct inventory *inv, uint64_t id, struct credential_conflict *ret)
+{
+    return json_unpack(any_frontend_says(inv, id, AT_CONFLICT), "[sssb]", &ret->credential,
+                       &ret->owner, &ret->refused, &ret->is_host) == 0;
+}
+
+void health_add_hosts_without_boot(const struct inventory *inv, uint64_t id, json_t *set)
+{
+    json_t *hosts = any_frontend_says(inv, id, AT_HOSTS_WITHOUT_BOOT);
+    for (size_t i = 0; i < json_array_size(hosts); i++)
+        json_object_set_new(set, json_string_value(json_array_get(hosts, i)), json_true());
 }
 
 bool health_writer_is_connected(const struct inventory *inv, const struct inventory_group *lead)

@@ -13,15 +13,17 @@
 
 struct attachment {
     struct operation op;
-    const char *host;   /* "" if an operator names none. */
-    const char *beside; /* The other host that keeps its token, or NULL. */
+    const char *host;       /* "" if an operator names none. */
+    const char *beside;     /* The other host or client that may still write, or NULL. */
+    const char *migrate_to; /* The client that may write beside the host from now on, or NULL. */
     bool shared, force, restores;
     bool is_only;                 /* Even with force, the request detaches no other host. */
     bool was_found;               /* An attempt has found the token that the request ends. */
     char subject[NAME_MAX_BYTES]; /* The host that was attached or detached, or "". */
     struct writer fenced;         /* The writer whose lock the request ends. Its id may be 0. */
-    uint64_t token;               /* The result. */
-    struct label label;           /* The result. The group's own label may already be newer. */
+    struct writer_name fenced_name;
+    uint64_t token;     /* The result. */
+    struct label label; /* The result. The group's own label may already be newer. */
 };
 
 static char *token_text(uint64_t token, char text[TOKEN_TEXT_BYTES])
@@ -41,7 +43,7 @@ static void reply(struct operation *op)
                         "id", group_key(op->volume->id).text, "name", a->label.name, "attached_to",
                         *host ? host : NULL, "token", attaches ? token_text(a->token, token) : NULL,
                         "holder", op->volume->holder.name, "barred_client",
-                        a->fenced.id != 0 ? writer_element(&a->fenced) : NULL));
+                        a->fenced.id != 0 ? writer_element(a->fenced_name.s) : NULL));
 }
 
 /* Keeps the results for the reply. A request that leaves the label as it is writes no event. */
@@ -62,8 +64,45 @@ static int refuse_exclusive(struct change *c, const char *host)
                          "it is attached exclusively to %s; detach it there, or " DO_FORCE, host);
 }
 
-/* Gives the host a token while the host `beside` keeps its own, as the migration of a guest needs.
- * The tokens of all further hosts end, which only a caller above a client host may ask for. */
+static void note_fenced_writer(struct attachment *a, const struct label *l)
+{
+    a->fenced = label_writer_lock(l).writer;
+    a->fenced_name = principal_writer_name(a->op.manager->book, l, &a->fenced);
+}
+
+/* H6: the source of a migration may be a client without a token. Unless it is already beside a
+ * host, no host may have the volume, and the holder demands that the client is connected. */
+static bool has_client_as_source(const struct attachment *a, const struct label *l)
+{
+    if (a->shared || !writer_is_meant(a->op.manager->book, l, a->beside))
+        return false;
+
+    bool has_lock =
+        label_is(l, IS_LOCKED) && label_writer_lock(l).writer.id == writer_of_text(a->beside).id;
+    return label_count_attachments(l) == 0 || (l->attached_to[0] && has_lock);
+}
+
+/* H5: a client that stands beside the hosts is a third machine too. */
+static int fence_third_client(struct change *c, struct label *l)
+{
+    struct attachment *a = c->user;
+    if (!l->attached_to[0] || !label_is(l, IS_LOCKED))
+        return 0;
+
+    note_fenced_writer(a, l);
+    if (a->op.rq->role <= API_CLIENT)
+        return change_refuse(c, -EPERM,
+                             "%s may also write to it; " DO_FENCE_HOST " on a host with disks",
+                             a->fenced_name.s, l->name, a->fenced_name.s, c->group->id);
+
+    writer_lock_bar(l, &a->fenced);
+    c->flags |= COMMAND_FORCE;
+    return 0;
+}
+
+/* Gives the host a token while `beside` keeps its own, or its lock, as the migration of a guest
+ * needs. The tokens of all further hosts end, which only a caller above a client host may ask for.
+ */
 static int attach_beside(struct change *c, struct membership *m)
 {
     const struct attachment *a = c->user;
@@ -75,16 +114,22 @@ static int attach_beside(struct change *c, struct membership *m)
         return refuse_exclusive(c, before.attached_to);
 
     /* The guest of a fenced host must not escape from the fence by migrating. */
-    if (!label_find_attachment(&before, a->beside, NULL))
+    bool is_beside_client = has_client_as_source(a, &before);
+    if (!is_beside_client && !label_find_attachment(&before, a->beside, NULL))
         return change_refuse(c, -EPERM,
                              "%s has no token for it, because it is detached or fenced, or shares "
                              "the volume's token; " SEE_VOLUME,
                              a->beside, before.name);
-    if (!a->shared && !before.attached_to[0])
+    if (!a->shared && !before.attached_to[0] && !is_beside_client)
         return change_refuse(c, -EPERM,
                              "%s has attached it as shared, and it cannot become exclusive while "
                              "that lasts; " DO_SHARE,
                              a->beside);
+
+    int err = is_beside_client ? writer_admit_beside_host(c, &m->label, a->beside)
+                               : fence_third_client(c, &m->label);
+    if (err < 0)
+        return err;
 
     for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
         if (strcmp(t.host, a->host) == 0 || strcmp(t.host, a->beside) == 0)
@@ -100,11 +145,38 @@ static int attach_beside(struct change *c, struct membership *m)
         c->flags |= COMMAND_FORCE;
     }
 
-    if (!is_attached &&
-        !membership_add_attachment(m, a->host, is_operator && before.attached_to[0]))
+    if (!is_attached && !membership_add_attachment(m, a->host, is_operator && !a->shared))
         return change_refuse(c, -EINVAL,
                              "its list of clients leaves no room for a second token; shorten it");
+    if (is_beside_client && !m->label.attached_to[0])
+        TEXT_SET(m->label.attached_to, a->host);
     return 0;
+}
+
+/* Lets a client without a token write beside the host, as the target of a migration. */
+static int admit_target(struct change *c, struct label *l)
+{
+    const struct attachment *a = c->user;
+    bool is_only_host = strcmp(l->attached_to, a->host) == 0 && label_count_attachments(l) == 1;
+    struct node host;
+
+    if (!is_only_host)
+        return change_refuse(c, -EPERM, "it is not attached exclusively to %s alone; " SEE_VOLUME,
+                             a->host, l->name);
+    if (principal_find_host(a->op.manager->book, a->migrate_to, &host))
+        return change_refuse(c, -EINVAL,
+                             "%s is a host of the cluster, so attach the volume there, beside %s",
+                             a->migrate_to, a->host);
+
+    struct writer target = writer_of_text(a->migrate_to);
+    json_auto_t *element = writer_element(a->migrate_to);
+    if (!writer_is_listed(&target, label_clients(l)))
+        return change_refuse(c, -EACCES, "its client list does not admit %s; " DO_ALLOW_CLIENT,
+                             a->migrate_to, l->name, json_string_value(element), c->group->id);
+
+    snprintf(a->op.rq->event_note, sizeof a->op.rq->event_note,
+             "; %s may write too, for a migration", a->migrate_to);
+    return writer_admit_beside_host(c, l, a->migrate_to);
 }
 
 /* A host that shares the volume may be disconnected only for a moment, and have unwritten data. The
@@ -119,7 +191,7 @@ static int check_no_sharer(struct change *c, const struct label *l)
     for (struct host_token t = {0}; label_next_attachment(l, &t);) {
         if (strcmp(t.host, a->host) == 0 || book_host_is_removed(a->op.manager->book, t.host))
             continue;
-        if (!(l->flags & LABEL_CSI) || client_list_has(label_clients(l), t.host))
+        if (label_attachment_is_in_use(l, &t))
             return change_refuse(c, -EPERM,
                                  "%s has attached it as shared; detach it there, " DO_SHARE
                                  ", or " DO_FORCE,
@@ -129,17 +201,46 @@ static int check_no_sharer(struct change *c, const struct label *l)
     return 0;
 }
 
+/* L8: a new shared attachment and the writer's lock exclude each other. */
+static int exclude_lock(struct change *c, struct label *l, bool gets_own_token)
+{
+    const struct attachment *a = c->user;
+    bool has_level = book_settings(a->op.manager->book).level >= MACHINES_LEVEL;
+    if (!has_level || !writer_lock_applies(l) || label_find_attachment(l, a->host, NULL))
+        return 0;
+
+    if (!gets_own_token && label_is(l, IS_LOCKED)) {
+        permit_explain(IS_LOCKED, l, &c->why);
+        return -EPERM;
+    }
+    if (writer_yield_to_host(c, l, a->host, a->op.rq) < 0)
+        return -EPERM;
+
+    /* L3: a client that is between two relay connections must not write after this host has. */
+    if (gets_own_token && label_has_room_for_lock(l))
+        writer_lock_outdate_claims(l);
+    return 0;
+}
+
 static int attach_alone_or_shared(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
     struct label *l = &m->label;
     bool is_exclusive = l->attached_to[0];
+    bool gets_own_token = a->shared && !a->restores && parse_is_valid_name(a->host);
 
     /* A reset ends all present tokens. It is not needed if the request adds a sharer to a shared
      * volume, or repeats the host's own exclusive attachment. */
     bool resets =
         a->force ||
         (a->shared ? is_exclusive : !is_exclusive || !label_find_attachment(l, a->host, NULL));
+
+    /* The common token of a shared volume may be retired, and only a reset draws a new one. */
+    if (a->shared && !gets_own_token && !resets && label_machines(l)->token_is_retired) {
+        if (check_no_sharer(c, l) < 0)
+            return -EPERM;
+        resets = true;
+    }
 
     /* Without force, an exclusive attachment ends only if its host has left the cluster. */
     for (struct host_token t = {0}; resets && is_exclusive && label_next_attachment(l, &t);)
@@ -152,8 +253,11 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     if (resets && !a->force && writer_yield_to_host(c, l, a->host, a->op.rq) < 0)
         return -EPERM;
 
+    if (!resets && a->shared && exclude_lock(c, l, gets_own_token) < 0)
+        return -EPERM;
+
     if (label_is(l, IS_LOCKED) && resets)
-        a->fenced = label_writer_lock(l).writer;
+        note_fenced_writer(a, l);
     if (resets)
         label_reset_attachments(l, a->shared ? "" : a->host, manager_draw_token(a->op.manager));
 
@@ -161,8 +265,7 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     if (!a->shared && a->op.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
         l->flags |= LABEL_ADMITS_ATTACHED;
 
-    bool needs_own_token = a->shared && !a->restores && parse_is_valid_name(a->host) &&
-                           !label_find_attachment(l, a->host, NULL);
+    bool needs_own_token = gets_own_token && !label_find_attachment(l, a->host, NULL);
     if (needs_own_token && !membership_add_attachment(m, a->host, false))
         return change_refuse(c, -ENOSPC,
                              "its list of clients and its other attachments leave no room for a "
@@ -193,6 +296,8 @@ static int attach(struct change *c, struct membership *m)
         /* This fences the earlier runs of the restore, but no client of a finished volume. */
         if (label_is(&before, IS_RESTORING))
             m->label.token = manager_draw_token(c->group->manager);
+    } else if (a->migrate_to) {
+        err = admit_target(c, &m->label);
     } else {
         err = a->beside ? attach_beside(c, m) : attach_alone_or_shared(c, m);
     }
@@ -231,14 +336,27 @@ static void fence_writer(struct attachment *a, struct label *l)
     json_t *query = a->op.rq->query;
     struct writer_lock lock = label_writer_lock(l);
     bool names_nothing = !json_object_get(query, "host") && !json_object_get(query, "token");
-    bool is_meant = a->is_only ? !json_object_get(query, "attachment_id") &&
-                                     strcmp(a->host, lock.writer.name) == 0
-                               : names_nothing;
+    bool names_client = a->is_only && !json_object_get(query, "attachment_id");
+    bool is_first_fence = a->force && a->fenced.id == 0;
+    struct writer named = names_client ? writer_of_text(a->host) : (struct writer){0};
 
-    if (a->force && is_meant && writer_lock_is_held(&lock) && a->fenced.id == 0) {
-        a->fenced = lock.writer;
+    /* Without the lock, any client of the list may be writing, such as the source of a migration.
+     */
+    bool has_named_lock = writer_lock_is_held(&lock) && lock.writer.id == named.id;
+    bool is_unlocked_writer = names_client && !writer_lock_applies(l) &&
+                              label_has_room_for_lock(l) &&
+                              writer_is_meant(a->op.manager->book, l, a->host);
+
+    if (is_first_fence && (has_named_lock || is_unlocked_writer)) {
+        a->fenced = named;
+        TEXT_SET(a->fenced_name.s, a->host);
+    } else if (is_first_fence && !a->is_only && names_nothing && label_is(l, IS_LOCKED)) {
+        note_fenced_writer(a, l);
+    }
+
+    if (is_first_fence && a->fenced.id != 0) {
         a->was_found = true;
-        TEXT_SET(a->subject, lock.writer.name);
+        TEXT_SET(a->subject, a->fenced_name.s);
     }
     if (a->fenced.id != 0 && label_has_room_for_lock(l))
         writer_lock_bar(l, &a->fenced);
@@ -370,6 +488,13 @@ static bool may_act_for(const struct api_request *rq, const char *host, bool for
     return rq->role >= API_CSI || (!force && rq->host && strcmp(rq->host, host) == 0);
 }
 
+/* Accepts the name of a host, or that of a client as the status shows it. */
+static bool check_machine_name(struct api_request *rq, const char *name)
+{
+    bool is_address_or_key = strpbrk(name, ":.") && writer_of_text(name).id != 0;
+    return is_address_or_key || request_check_name(rq, "host", name);
+}
+
 /* Returns NULL after it has ended the request. */
 static struct attachment *start(struct api_request *rq, const char *verb, const char *host,
                                 bool force)
@@ -398,11 +523,19 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
 
 void route_attach(struct api_request *rq)
 {
-    const char *host = "", *beside = NULL;
+    const char *host = "", *beside = NULL, *migrate_to = NULL;
     int shared = 0, force = 0, restore = 0;
-    if (!request_unpack(rq, "{s?s s?b s?b s?b s?s}", "host", &host, "shared", &shared, "force",
-                        &force, "restore", &restore, "beside", &beside))
+    if (!request_unpack(rq, "{s?s s?b s?b s?b s?s s?s}", "host", &host, "shared", &shared, "force",
+                        &force, "restore", &restore, "beside", &beside, "migrate_to", &migrate_to))
         return;
+
+    if (migrate_to &&
+        (shared || force || restore || beside || writer_of_text(migrate_to).id == 0)) {
+        api_fail(rq, 400, "invalid",
+                 "migrate_to needs the name or address of one client, and takes no other member "
+                 "than host");
+        return;
+    }
 
     struct attachment *a = start(rq, "attach", host, force);
     if (!a)
@@ -410,10 +543,11 @@ void route_attach(struct api_request *rq)
     bool needs_host_name = !shared || beside;
     if (needs_host_name && !request_check_name(rq, "host", a->host))
         return;
-    if (beside && !request_check_name(rq, "host", beside))
+    if (beside && !check_machine_name(rq, beside))
         return;
 
     a->beside = beside;
+    a->migrate_to = migrate_to;
     TEXT_SET(a->subject, parse_is_valid_name(a->host) ? a->host : "");
     a->shared = shared;
     a->restores = restore && rq->role == API_OPERATOR;
@@ -440,7 +574,7 @@ void route_detach(struct api_request *rq)
     }
 
     struct attachment *a = start(rq, "detach", host, request_has_flag(rq, "force"));
-    if (!a || (is_only && !request_check_name(rq, "host", host)))
+    if (!a || (is_only && !check_machine_name(rq, host)))
         return;
     a->is_only = is_only;
     operation_change(&a->op, detach, reply);

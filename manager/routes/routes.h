@@ -122,7 +122,7 @@ bool disks_prepare_removal(struct operation *op, const struct inventory_node *di
 
 /* ---- writer.c: the steps of an edit that concern the writer's lock ---- */
 
-/* Before an exclusive attachment without force: ends the host's own lock. Returns 0, or a refusal
+/* Before an attachment without force: ends the host's own lock. Returns 0, or a refusal
  * of the change if another machine has the lock. */
 MUST_USE int writer_yield_to_host(struct change *c, struct label *label, const char *host,
                                   const struct api_request *rq);
@@ -130,8 +130,16 @@ MUST_USE int writer_yield_to_host(struct change *c, struct label *label, const c
 void writer_follow_list(struct change *c, struct label *label, const char *list);
 /* Lifts the bars of these valid elements. Returns a new array of those that the list should get. */
 json_t *writer_allow(const struct book *book, struct label *label, json_t *elements);
-/* Returns the element with which an operator lifts the writer's bar. */
-json_t *writer_element(const struct writer *writer);
+/* Returns the writer with this name, address or element of a list. Its id is 0 for other texts. */
+struct writer writer_of_text(const char *text);
+/* Returns the element with which an operator lifts the bar of the writer with this name. */
+json_t *writer_element(const char *name);
+/* Returns true if `name` may mean a client without an attachment, and not a host without a token.
+ */
+bool writer_is_meant(const struct book *book, const struct label *label, const char *name);
+/* For a migration: gives the lock to the client `name`, so that it can write beside the host of an
+ * exclusive attachment. Returns 0 or a refusal of the change. */
+MUST_USE int writer_admit_beside_host(struct change *c, struct label *label, const char *name);
 
 /* ---- changes.c, mirror_reads.c: these functions end the request ---- */
 

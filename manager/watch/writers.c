@@ -4,6 +4,7 @@
 #include "manager/watch/writers.h"
 
 #include "base/api/protection.h"
+#include "base/proto/permit.h"
 #include "base/proto/writer_lock.h"
 #include "base/rpc/principal.h"
 
@@ -64,12 +65,13 @@ static void add_plain_client(struct forecast *f, const char *name, const struct 
     add(f, name, is_excluded, true);
 }
 
-static bool admits_lock_holder(const struct book *book, const char *list, const struct writer *w)
+static bool admits_lock_holder(const struct book *book, const char *list, const struct writer *w,
+                               const char *name)
 {
-    return writer_is_listed(w, list) || admits_host(book, list, w->name);
+    return writer_is_listed(w, list) || admits_host(book, list, name);
 }
 
-static void add_lock_holder(struct forecast *f, const struct writer *w)
+static void add_lock_holder(struct forecast *f, const struct writer *w, const char *name)
 {
     struct in6_addr address;
     if (client_ip_parse(w->name, &address)) {
@@ -77,9 +79,9 @@ static void add_lock_holder(struct forecast *f, const struct writer *w)
         return;
     }
 
-    bool is_excluded = admits_lock_holder(f->book, f->present_list, w) &&
-                       !admits_lock_holder(f->book, f->wanted.clients, w);
-    add(f, w->name, is_excluded, false);
+    bool is_excluded = admits_lock_holder(f->book, f->present_list, w, name) &&
+                       !admits_lock_holder(f->book, f->wanted.clients, w, name);
+    add(f, name, is_excluded, false);
 }
 
 /* A report does not say whether the name is that of a certificate or of a pre-shared key. */
@@ -132,13 +134,14 @@ json_t *writers_describe(const struct managed_volume *v, const struct label *pre
 
     /* A client has no trace in the label before its first write, or if the volume has no lock. */
     const struct inventory_nodes *frontends = &v->manager->inventory->frontends;
-    bool has_one_writer = writer_lock_is_held(&lock) || present->attached_to[0];
+    bool has_one_writer = label_is(present, IS_LOCKED) || present->attached_to[0];
     for (uint32_t i = 0; !has_one_writer && i < frontends->n; i++)
         if (frontends->at[i]->up)
             add_clients_of(&f, &frontends->at[i]->status, present->name);
 
+    /* The writer that a volume with multi-writer remembers is barred like one with the lock. */
     if (writer_lock_is_held(&lock))
-        add_lock_holder(&f, &lock.writer);
+        add_lock_holder(&f, &lock.writer, principal_writer_name(f.book, present, &lock.writer).s);
     for (struct host_token t = {0}; label_next_attachment(present, &t);)
         add_attached_host(&f, &t);
 

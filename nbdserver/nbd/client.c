@@ -93,6 +93,17 @@ static void send_named(struct nbd_link *l, uint32_t option, const void *rest, ui
     l->state = next;
 }
 
+/* A front end of 0.5 refuses this option and then goes on, so the link ignores the reply. */
+static void send_boot(struct nbd_link *l)
+{
+    uint32_t standing = l->standing ? *l->standing : BOOT_NO_ATTACHMENT;
+    struct nbd_boot data = {.boot = htobe32(l->boot), .standing = htobe32(standing)};
+    struct nbd_option_header h = option_header(NBD_OPT_QBD_BOOT, sizeof data);
+    struct segment s[] = {{NULL, &h, sizeof h}, {NULL, &data, sizeof data}};
+    if (l->boot != 0)
+        conn_send(l->conn, s, ARRAY_LEN(s));
+}
+
 static void send_context(struct nbd_link *l)
 {
     struct NBD_PACKED {
@@ -187,7 +198,8 @@ static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
 
 /*
  * Advances the handshake. The link sends STARTTLS (only with TLS), STRUCTURED_REPLY,
- * SET_META_CONTEXT and GO, each after the final reply to the previous option.
+ * SET_META_CONTEXT and GO, each after the final reply to the previous option. QBD_BOOT travels with
+ * SET_META_CONTEXT.
  */
 static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *data, uint32_t len)
 {
@@ -198,6 +210,7 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
         conn_start_tls(l->conn, l->tls);
         send_option(l, NBD_OPT_STRUCTURED_REPLY, NBD_LINK_STRUCTURED);
     } else if (l->state == NBD_LINK_STRUCTURED) {
+        send_boot(l);
         send_context(l);
     } else if (l->state == NBD_LINK_CONTEXT) {
         if (type == NBD_REP_ACK)
@@ -255,7 +268,8 @@ static size_t on_reply_to_option(struct nbd_link *l, const uint8_t *data, size_t
     if (len < sizeof h + more)
         return 0;
 
-    on_option_reply(l, be32toh(h.type), data + sizeof h, more);
+    if (be32toh(h.option) != NBD_OPT_QBD_BOOT)
+        on_option_reply(l, be32toh(h.type), data + sizeof h, more);
     return sizeof h + more;
 }
 

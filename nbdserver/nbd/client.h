@@ -51,6 +51,10 @@ struct nbd_link {
     struct tls *tls;
     const struct book *book; /* With `tls`. It must have the record of the server's key. */
     bool only_asks;          /* The link sends INFO in place of GO, and no requests. */
+    uint32_t boot;           /* See struct nbd_boot. The link names no boot if it is 0. */
+    /* That of the client's attachment, or NULL. It is read only after the server's greeting (B6).
+     */
+    const atomic_uint *standing;
     /* The time limit for the answer to GO, or 0 for that of the handshake. */
     uint64_t admission_ns;
     /* The link sets the next fields. */

@@ -582,6 +582,7 @@ static void accept_client(struct nbd_server *s, struct conn *conn, bool is_unix,
     if (binding)
         atomic_fetch_add(&binding->refs, 1);
 
+    c->pinged_ns = c->alive_ns = io_now(s->reactor);
     c->handshake_deadline_ns = io_now(s->reactor) + s->handshake_timeout_ns;
     adopt_connection(s, c);
     nbd_greet(c);

@@ -37,6 +37,9 @@ struct nbd_binding {
     struct socket_users *users;    /* NULL if the socket does not tell processes apart. */
     struct nbd_observer *observer; /* Or NULL. */
     struct socket_key key;
+    uint32_t boot;                  /* That of this machine, or 0 if it is unknown. */
+    atomic_uint standing;           /* enum boot_standing */
+    struct socket_users *standings; /* It keeps the standing through a restart. May be NULL. */
     bool has_one_writer;
     bool waits_for_space;   /* Its writes wait instead of failing with ENOSPC. */
     atomic_uint refs;       /* The socket and each connection hold a reference. */

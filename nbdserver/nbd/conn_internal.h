@@ -163,6 +163,7 @@ struct nbd_agreed {
     /* The rest of the export name by which that snapshot was selected. */
     char snapshot_name[NAME_MAX_BYTES];
     uint64_t group;
+    uint32_t boot, standing; /* From NBD_OPT_QBD_BOOT, or 0. */
 };
 
 struct nbd_conn {
@@ -178,6 +179,9 @@ struct nbd_conn {
     /* Depending on the state: the handshake timeout, the attach poll or NBD_LINGER_NS. */
     struct timer timer;
     uint64_t handshake_deadline_ns;
+    /* For nbd_client_probe(): the arrival of the last FLUSH, and of the one before it. Both begin
+     * as the time of the greeting. */
+    uint64_t pinged_ns, alive_ns;
     /* negotiated */
     bool fixed_newstyle;
     bool no_zeroes;

@@ -82,6 +82,17 @@ void nbd_client_drop(struct export_client *client, const char *why);
 
 /* Returns the time at which bytes last arrived from an active client. */
 uint64_t nbd_client_heard_ns(const struct export_client *client);
+/* Returns the address of the connection's other end, which may be a front end that relays. */
+const char *nbd_client_peer(const struct export_client *client);
+
+struct signs_of_life {
+    uint64_t heard_ns; /* Nothing has arrived after this time. */
+    uint64_t alive_ns; /* The sender was certainly running at this time or later. */
+};
+/* The first call makes this host probe the TCP peer of a direct client from then on. */
+struct signs_of_life nbd_client_probe(const struct export_client *client);
+/* Raises the standing of the client's attachment, if it has one, and stores it. */
+void nbd_client_raise_standing(struct export_client *client, enum boot_standing standing);
 /* Returns true if the client is known to have hung up. Its earlier requests may still be unread. */
 bool nbd_client_has_hung_up(const struct export_client *client);
 /*

@@ -179,6 +179,19 @@ static void on_managers(struct nbd_conn *c, uint32_t option, struct bytes data)
         option_ack(c, option);
 }
 
+/* The boot counts only for the token of this connection, so any peer may name one. */
+static void on_boot(struct nbd_conn *c, uint32_t option, struct bytes data)
+{
+    if (data.len != sizeof(struct nbd_boot)) {
+        option_error(c, option, NBD_REP_ERR_INVALID, "this option takes 8 bytes of data");
+        return;
+    }
+
+    c->agreed.boot = option_take_be32(data.at + offsetof(struct nbd_boot, boot));
+    c->agreed.standing = option_take_be32(data.at + offsetof(struct nbd_boot, standing));
+    option_ack(c, option);
+}
+
 /*
  * An option without a handler is answered as unsupported: "Servers that receive messages which they
  * do not implement MUST reply with NBD_REP_ERR_UNSUP". So is STARTTLS in NOTLS mode.
@@ -195,6 +208,7 @@ static const struct option options[] = {
     {NBD_OPT_SET_META_CONTEXT, false, false, option_meta_context},
     {NBD_OPT_EXTENDED_HEADERS, true, false, on_extended_headers},
     {NBD_OPT_QBD_MANAGERS, true, false, on_managers},
+    {NBD_OPT_QBD_BOOT, false, false, on_boot},
 };
 
 static const struct option *find_option(uint32_t number)

@@ -28,6 +28,25 @@ uint64_t nbd_client_heard_ns(const struct export_client *client)
     return container_of(client, struct nbd_conn, client)->conn->received_ns;
 }
 
+const char *nbd_client_peer(const struct export_client *client)
+{
+    return container_of(client, struct nbd_conn, client)->conn->peer;
+}
+
+struct signs_of_life nbd_client_probe(const struct export_client *client)
+{
+    const struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+    if (!client->asked.relay) {
+        uint64_t answered_ns = conn_probe(c->conn);
+        return (struct signs_of_life){answered_ns, answered_ns};
+    }
+
+    /* A proxy or a dead client's standby would answer TCP's probes. But a front end sends a ping
+     * only after the reply to the last one, so each ping proves life after the one before it. */
+    uint64_t heard_ns = c->paused ? io_now(c->server->reactor) : c->conn->received_ns;
+    return (struct signs_of_life){heard_ns, c->alive_ns};
+}
+
 /* A paused connection is not read, so only this timer notices that its client has hung up. */
 static void check_paused(struct timer *t)
 {

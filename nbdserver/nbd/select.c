@@ -254,6 +254,22 @@ static void explain_to_relay(struct nbd_conn *c, const struct export_answer *a)
                              : (struct bytes){(const uint8_t *)&code, sizeof code});
 }
 
+void nbd_client_raise_standing(struct export_client *client, enum boot_standing standing)
+{
+    struct nbd_binding *b = client->binding;
+    if (!b || b->standing >= standing)
+        return;
+
+    /* A full file system must not keep a device from its volume. */
+    b->standing = standing;
+    int err = b->standings ? socket_users_set_standing(b->standings, &b->key, standing) : 0;
+    if (err)
+        log_warning(
+            "volume %s: cannot record that this boot has used it: %s; check the file system "
+            "of its socket",
+            b->name.volume, error_text(err));
+}
+
 /*
  * Applies the directory's verdict to an attachment's socket and to the client's process. Returns
  * false if the client has to ask again as a reader.
@@ -265,7 +281,7 @@ static bool check_process(struct nbd_conn *c, struct export_answer *a)
 {
     struct export_client *client = &c->client;
     struct nbd_binding *b = client->binding;
-    bool is_stale = a->code == NBD_REFUSAL_STALE_TOKEN;
+    bool is_stale = nbd_refusal_ends_attachment(a->code);
     int64_t writer_pid = 0;
     if (!b || c->go.option == NBD_OPT_LIST)
         return true;
@@ -273,6 +289,12 @@ static bool check_process(struct nbd_conn *c, struct export_answer *a)
     /* The refusal of one process says nothing about the attachment, so it does not count here. */
     b->refusal = a->code;
     b->was_refused = a->verdict != EXPORT_ADMIT && a->verdict != EXPORT_WAIT;
+
+    /* B3: the standing is stored before the client can send a write. */
+    if (a->code == NBD_REFUSAL_OTHER_MACHINE)
+        nbd_client_raise_standing(client, BOOT_IS_COPY);
+    else if (a->verdict == EXPORT_ADMIT && !client->only_asks && !nbd_is_read_only(c, a->export))
+        nbd_client_raise_standing(client, BOOT_HAS_WRITTEN);
 
     if (!b->users)
         return true;

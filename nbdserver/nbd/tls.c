@@ -39,6 +39,11 @@ void nbd_identify(struct nbd_conn *c)
     client->who = (struct client_identity){.is_operator = client->peer_is_cluster_host};
     client->is_local = client->asked.relay ? client->asked.local : c->is_unix;
 
+    /* The socket of an attachment runs on this machine, whatever its client says. */
+    const struct nbd_binding *b = client->binding;
+    client->boot = b ? b->boot : client->asked.relay ? c->agreed.boot : 0;
+    client->standing = b ? b->standing : c->agreed.standing;
+
     bool speaks_for_client =
         client->asked.standby && !client->asked.watcher && client->peer_is_cluster_host;
     if (client->binding) {

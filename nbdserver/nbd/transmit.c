@@ -233,6 +233,10 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
     }
 
     r->submitted_ns = io_iteration_now(c->server->reactor);
+    if (r->x.op == EXPORT_FLUSH) {
+        c->alive_ns = c->pinged_ns;
+        c->pinged_ns = r->submitted_ns;
+    }
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
 

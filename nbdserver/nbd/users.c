@@ -78,7 +78,7 @@ static void forget_user(struct socket_users *u, struct entry *e)
 /* A child or the kernel may have inherited the connection of a process that has exited. */
 static bool user_is_gone(struct socket_users *u, const struct entry *e)
 {
-    if (e->n_connections > 0)
+    if (e->n_connections > 0 || e->row.standing)
         return false;
     return e->row.is_device ? !u->io->has_device(u->io, e->row.process.serial)
                             : u->io->has_exited(u->io, e->row.process);
@@ -256,6 +256,45 @@ void socket_users_fence(struct socket_users *u, const struct socket_key *key, co
         }
     }
     pthread_mutex_unlock(&u->lock);
+}
+
+/* ---- the standing of this boot ---- */
+
+static struct entry *find_standing(struct socket_users *u, const struct socket_key *key)
+{
+    for (struct entry *e = u->at; e < u->at + u->n; e++)
+        if (e->row.standing && is_same_volume(&e->row.key, key))
+            return e;
+    return NULL;
+}
+
+enum boot_standing socket_users_standing(struct socket_users *u, const struct socket_key *key)
+{
+    pthread_mutex_lock(&u->lock);
+    const struct entry *e = find_standing(u, key);
+    unsigned standing = e && is_same_attachment(&e->row.key, key) ? e->row.standing : BOOT_IS_NEW;
+    pthread_mutex_unlock(&u->lock);
+    return standing;
+}
+
+int socket_users_set_standing(struct socket_users *u, const struct socket_key *key,
+                              enum boot_standing standing)
+{
+    int err = 0;
+    pthread_mutex_lock(&u->lock);
+    struct entry *e = find_standing(u, key);
+
+    if (standing == BOOT_IS_NEW && e) {
+        forget_user(u, e);
+    } else if (standing != BOOT_IS_NEW) {
+        e = e ? e : find_or_add(u, key, (struct process_id){0});
+        if (e)
+            e->row = (struct socket_user){.key = *key, .standing = (uint8_t)standing};
+        err = e ? store_entry(u, e) : -EUSERS;
+    }
+
+    pthread_mutex_unlock(&u->lock);
+    return err;
 }
 
 /* ---- devices of nbd-client ---- */

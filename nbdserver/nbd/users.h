@@ -16,6 +16,7 @@
 
 #include "base/daemon/socket_user_format.h"
 #include "base/io/io.h"
+#include "base/proto/nbd.h"
 
 /* The operating system's part. Any thread may call these functions. */
 struct socket_users_io {
@@ -67,6 +68,14 @@ void socket_users_leave(struct socket_use *use, enum socket_exit how);
 int64_t socket_users_find_absent(struct socket_users *u, const struct socket_key *key);
 /* Fences all processes of an attachment. Unless `c` is NULL, its process counts among them. */
 void socket_users_fence(struct socket_users *u, const struct socket_key *key, const struct conn *c);
+
+/* ---- the standing of this boot (docs/internals/machines.md) ---- */
+
+/* Returns BOOT_IS_NEW unless another standing is stored for the attachment. */
+enum boot_standing socket_users_standing(struct socket_users *u, const struct socket_key *key);
+/* Replaces the standing at this and any earlier attachment of the volume. Returns 0 or -errno. */
+int socket_users_set_standing(struct socket_users *u, const struct socket_key *key,
+                              enum boot_standing standing);
 
 /* ---- devices of nbd-client ---- */
 

@@ -106,12 +106,15 @@ void access_deny(const char *volume, const struct export_client *c, struct expor
 }
 
 /* A writer of an exclusive volume needs a valid token, and must be the host that owns that
- * token. */
+ * token. During a migration, the writer that has the lock needs none (H6). */
 static void check_exclusive(const struct label *l, const struct export_client *c, bool has_tls,
                             struct export_answer *ret)
 {
     char text[TLS_SUBJECT_MAX];
     struct host_token owner;
+    struct writer_lock lock = label_writer_lock(l);
+    if (writer_lock_is_held(&lock) && writer_equal(&lock.writer, &c->claim.writer))
+        return;
 
     if (!c->asked.has_token || !label_find_token(l, c->asked.token, &owner))
         export_answer_set(

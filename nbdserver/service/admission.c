@@ -338,10 +338,12 @@ static void leave_volume(struct admission *a)
 
     locking_leave(a);
     a->volume = NULL;
+    a->awaits_seat = false;
     relay_leave(a->client);
     if (keeps_volume_open(a->client)) {
         sv->n_clients--;
-        sv->client_until_ns = io_now(sv->service->reactor) + SERVICE_CLIENT_LINGER_NS;
+        sv->client_until_ns =
+            max_u64(sv->client_until_ns, io_now(sv->service->reactor) + SERVICE_CLIENT_LINGER_NS);
     }
 
     relay_set_wanted(&sv->relay, sv->is_kept || sv->n_clients > 0);
@@ -378,7 +380,7 @@ static void check_as_holder(struct admission *a, struct export_answer *ret)
     if (needs_lease && !volume_has_lease(sv->volume))
         return;
 
-    if (admits && !locking_admit(a, ret))
+    if (admits && (!machines_admit_token(a, ret) || !locking_admit(a, ret)))
         return;
 
     /* C3: a new writer waits until no write of an earlier connection can arrive late. */
@@ -598,6 +600,8 @@ void admission_review(struct served_volume *sv)
             continue;
 
         check_label(sv, c, &answer);
+        if (answer.verdict == EXPORT_ADMIT)
+            machines_check_boot(sv, c, &answer);
         if (answer.verdict != EXPORT_ADMIT)
             nbd_client_drop(c, answer.why.text);
     }

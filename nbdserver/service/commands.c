@@ -176,8 +176,7 @@ void commands_evict_clients(void *served_volume, const struct group_command *com
     admission_drop_all(sv, why);
 }
 
-bool commands_allow_change(void *served_volume, const struct group_command *command,
-                           struct why *why)
+bool commands_allow_change(void *served_volume, struct group_command *command, struct why *why)
 {
     struct served_volume *sv = served_volume;
     const struct label *from = &volume_membership(sv->volume)->label,
@@ -198,7 +197,7 @@ bool commands_allow_change(void *served_volume, const struct group_command *comm
         return false;
     }
 
-    if (!locking_allows_change(sv, to, why))
+    if (!lock_changes_check(sv, &command->membership.label, why))
         return false;
 
     /* C1: a writer that connects again by name would reach the next volume that gets this name. */

@@ -19,19 +19,9 @@
 /* It waits this long for a writer that is known to leave. */
 #define RELEASE_WAIT_NS (10 * NS_PER_S)
 
-static const struct label *label_of(const struct served_volume *sv)
-{
-    return &volume_membership(sv->volume)->label;
-}
-
-static const struct admission *admission_at(const struct list *link)
-{
-    return container_of(link, struct admission, link);
-}
-
 static bool has_level(const struct served_volume *sv)
 {
-    return label_of(sv)->level >= WRITER_LOCK_LEVEL ||
+    return served_label(sv)->level >= WRITER_LOCK_LEVEL ||
            book_settings(sv->service->options.book).level >= WRITER_LOCK_LEVEL;
 }
 
@@ -76,15 +66,16 @@ static bool find_by_address(const struct service *s, const char *peer, struct no
     return false;
 }
 
-/* A storage host is one writer, whether it uses its certificate, its address or loopback. */
-static struct access_element identify(const struct service *s, const struct export_client *c)
+/* Returns the element that stands for the client's machine, whatever credential it has. A storage
+ * host is one machine, whether it uses its address or loopback. */
+static struct access_element locate(const struct service *s, const struct export_client *c)
 {
-    struct access_element element = access_element_of(&c->who);
-    bool is_on_loopback = client_address_is_loopback(c->who.address);
-    struct node frontend;
-    if (c->who.host[0] || c->who.psk[0])
-        return element;
+    struct client_identity anonymous = {0};
+    TEXT_SET(anonymous.address, c->who.address);
+    struct access_element element = access_element_of(&anonymous);
 
+    struct node frontend;
+    bool is_on_loopback = client_address_is_loopback(c->who.address);
     bool is_storage_host = is_on_loopback ? find_entrance(s, c, &frontend)
                                           : find_by_address(s, c->who.address, &frontend);
     if (is_storage_host && frontend.host[0] && !client_address_is_loopback(frontend.client_address))
@@ -94,31 +85,43 @@ static struct access_element identify(const struct service *s, const struct expo
     return element;
 }
 
+static struct access_element identify(const struct service *s, const struct export_client *c)
+{
+    return c->who.host[0] || c->who.psk[0] ? access_element_of(&c->who) : locate(s, c);
+}
+
 void locking_identify(const struct service *s, struct export_client *c)
 {
     c->claim = (struct writer_claim){.reconnects = c->asked.single};
-    if (!c->asked.has_token && !c->read_only)
-        c->claim.writer = writer_of_element(identify(s, c).text);
+    if (c->asked.has_token || c->read_only)
+        return;
+
+    c->claim.writer = writer_of_element(identify(s, c).text);
+    c->claim.place = writer_place_of(locate(s, c).text);
 }
 
 /* ---- the connections of a volume ---- */
 
-/* Returns true if the lock lets this admitted connection write, now or after a first write. */
-static bool is_contender(const struct served_volume *sv, const struct admission *a)
+bool locking_is_contender(const struct served_volume *sv, const struct admission *a)
 {
-    return a->is_claimant && writer_lock_judge(label_of(sv), &a->client->claim) != WRITER_REFUSED;
+    return a->is_claimant &&
+           writer_lock_judge(served_label(sv), &a->client->claim) != WRITER_REFUSED;
+}
+
+static bool is_active_contender(const struct served_volume *sv, const struct admission *a)
+{
+    return locking_is_contender(sv, a) && nbd_client_is_active(a->client);
 }
 
 /* Counts the connections that keep the lock held, or only those whose client has hung up. */
 static unsigned count_owners(const struct served_volume *sv, bool only_hung_up)
 {
     unsigned n = 0;
-    if (!label_is(label_of(sv), IS_LOCKED))
-        return 0;
-
     list_for_each(l, &sv->admissions) {
         const struct admission *a = admission_at(l);
-        n += is_contender(sv, a) && (!only_hung_up || nbd_client_has_hung_up(a->client));
+        bool is_owner = locking_is_contender(sv, a) &&
+                        writer_lock_is_held_by(served_label(sv), &a->client->claim);
+        n += is_owner && (!only_hung_up || nbd_client_has_hung_up(a->client));
     }
     return n;
 }
@@ -128,29 +131,84 @@ bool locking_has_connection(const struct served_volume *sv)
     return count_owners(sv, false) > 0;
 }
 
-static bool have_two_writers(const struct served_volume *sv, bool only_from_before_level)
+/* Returns true for a silent connection whose credential is now in use at another address. */
+static bool is_left_behind(const struct served_volume *sv, const struct export_client *c)
 {
-    const struct writer *first = NULL;
+    list_for_each(l, &sv->admissions) {
+        const struct export_client *other = admission_at(l)->client;
+        bool has_other_address = writer_equal(&other->claim.writer, &c->claim.writer) &&
+                                 other->claim.place != c->claim.place;
+        if (has_other_address && is_active_contender(sv, admission_at(l)) &&
+            !machines_is_silent(sv, other))
+            return machines_is_silent(sv, c);
+    }
+    return false;
+}
+
+static struct writing_machines find_machines(const struct served_volume *sv,
+                                             bool only_from_before_level)
+{
+    struct writing_machines found = {0};
+    bool tells_places = machines_have_level(sv) && !only_from_before_level;
+
     list_for_each(l, &sv->admissions) {
         const struct admission *a = admission_at(l);
-        bool counts = is_contender(sv, a) && nbd_client_is_active(a->client) &&
-                      (a->predates_lock || !only_from_before_level);
-        if (counts && first && !writer_equal(first, &a->client->claim.writer))
+        const struct export_client *c = a->client;
+        if (!is_active_contender(sv, a) || (only_from_before_level && !a->predates_lock))
+            continue;
+
+        bool is_known = found.first && writer_equal(&found.first->claim.writer, &c->claim.writer) &&
+                        (!tells_places || found.first->claim.place == c->claim.place);
+        if (is_known || (tells_places && is_left_behind(sv, c)))
+            continue;
+        if (found.first)
+            return (struct writing_machines){found.first, c};
+        found.first = c;
+    }
+    return found;
+}
+
+struct writing_machines locking_find_machines(const struct served_volume *sv)
+{
+    return find_machines(sv, false);
+}
+
+/* Returns true if the client writes with the token that all hosts of a shared volume may use. */
+static bool uses_common_token(const struct served_volume *sv, const struct export_client *c)
+{
+    return c->asked.has_token && !c->read_only &&
+           !label_find_token(served_label(sv), c->asked.token, NULL);
+}
+
+bool locking_find_attached_host(const struct served_volume *sv, const struct label *label,
+                                struct host_token *ret)
+{
+    if (!machines_have_level(sv))
+        return false;
+
+    for (*ret = (struct host_token){0}; label_next_attachment(label, ret);)
+        if (label->attached_to[0] || label_attachment_is_in_use(label, ret))
             return true;
-        if (counts)
-            first = &a->client->claim.writer;
+
+    /* The label does not name the users of the common token. */
+    list_for_each(l, &sv->admissions) {
+        const struct export_client *c = admission_at(l)->client;
+        if (!nbd_client_is_active(c) || !uses_common_token(sv, c) || machines_is_silent(sv, c))
+            continue;
+        TEXT_SET(ret->host, c->who.host[0] ? c->who.host : machines_address_of(sv, c).s);
+        return true;
     }
     return false;
 }
 
 static bool needs_multi_writer(const struct served_volume *sv)
 {
-    return label_of(sv)->level < WRITER_LOCK_LEVEL && have_two_writers(sv, true);
+    return served_label(sv)->level < WRITER_LOCK_LEVEL && find_machines(sv, true).second;
 }
 
 bool locking_is_off(const struct served_volume *sv)
 {
-    return (label_of(sv)->flags & LABEL_MULTI_WRITER) || needs_multi_writer(sv);
+    return (served_label(sv)->flags & LABEL_MULTI_WRITER) || needs_multi_writer(sv);
 }
 
 /* ---- admission ---- */
@@ -158,7 +216,7 @@ bool locking_is_off(const struct served_volume *sv)
 void locking_check_bar(const struct served_volume *sv, const struct export_client *c,
                        struct export_answer *ret)
 {
-    const struct label *label = label_of(sv);
+    const struct label *label = served_label(sv);
     struct writer_lock lock = label_writer_lock(label);
     if (c->claim.writer.id == 0 || c->read_only || !writer_lock_bars(&lock, &c->claim.writer))
         return;
@@ -179,36 +237,81 @@ static bool may_end_soon(const struct admission *a)
 }
 
 /* L4: NBD does not tell whether a client means to write, so a refusal would keep readers out too.
- * Only +single declares a writer. */
-static bool admit_beside_lock(struct admission *a, const struct writer *owner,
-                              struct export_answer *ret)
+ * Only +single and a token declare a writer. */
+static bool admit_as_reader(struct admission *a, bool may_end, const struct why *obstacle,
+                            struct export_answer *ret)
 {
     struct export_client *c = a->client;
-    const char *volume = label_of(a->volume)->name;
-    bool waits = !volume_has_lease(a->volume->volume) || (!c->only_asks && may_end_soon(a));
+    const char *volume = served_label(a->volume)->name;
+    bool waits = !volume_has_lease(a->volume->volume) || (!c->only_asks && may_end);
 
-    if (waits || (c->asked.single && !c->only_asks)) {
+    if (waits || c->asked.has_token || (c->asked.single && !c->only_asks)) {
         MARK_IF(!waits, "lock: a second writer is refused");
-        export_answer_set(ret, waits ? EXPORT_WAIT : EXPORT_FORBIDDEN,
-                          "%s has the writer's lock; if it is dead, run `%s`; to read, use %s+ro",
-                          owner->name, shell_command("qbd detach %s --force", volume).s, volume);
+        export_answer_set(ret, waits ? EXPORT_WAIT : EXPORT_FORBIDDEN, "%s; to read, use %s+ro",
+                          obstacle->text, volume);
         return false;
     }
 
     MARK("lock: a second client may only read");
     if (!c->only_asks)
-        nbd_client_log(c, LOG_WARNING,
-                       " may only read %s, because %s has the writer's lock; if that machine is "
-                       "dead, run `%s`",
-                       volume, owner->name, shell_command("qbd detach %s --force", volume).s);
+        nbd_client_log(c, LOG_WARNING, " may only read %s, because %s", volume, obstacle->text);
     c->read_only = c->asked.read_only = true;
     return true;
 }
 
+static bool admit_beside_lock(struct admission *a, struct export_answer *ret)
+{
+    const struct label *label = served_label(a->volume);
+    struct writer_lock lock = label_writer_lock(label);
+    struct why obstacle;
+    why_set(&obstacle, "%s has the writer's lock; if it is dead, run `%s`",
+            writer_whole_name(label, &lock.writer).s,
+            shell_command("qbd detach %s --force", label->name).s);
+    return admit_as_reader(a, may_end_soon(a), &obstacle, ret);
+}
+
+/* L8 */
+static bool admit_beside_host(struct admission *a, const char *host, struct export_answer *ret)
+{
+    struct why obstacle;
+    MARK("lock: a shared attachment keeps a writer out");
+    why_set(&obstacle,
+            "%s has attached the volume as shared; detach it there, or turn multi-writer on", host);
+    return admit_as_reader(a, may_end_soon(a), &obstacle, ret);
+}
+
+/* B1: the lock's own credential may come from another machine. */
+static bool admit_lock_owner(struct admission *a, struct export_answer *ret)
+{
+    const struct machine_conflict *conflict = &a->volume->machines.conflict;
+    enum seat_verdict verdict = machines_seat(a);
+    struct why obstacle;
+    if (verdict == SEAT_IS_OWN)
+        return true;
+
+    if (verdict != SEAT_IS_TAKEN) {
+        export_answer_set(ret, EXPORT_WAIT,
+                          "%s is not available: the same credential has written from another "
+                          "address, and that machine may still run",
+                          served_label(a->volume)->name);
+        return false;
+    }
+
+    MARK("lock: a second machine has the writer's credential");
+    why_set(&obstacle, "%s has the writer's lock at %s; give each machine its own certificate",
+            conflict->credential, conflict->owner.s);
+    return admit_as_reader(a, false, &obstacle, ret);
+}
+
 bool locking_admit(struct admission *a, struct export_answer *ret)
 {
+    struct served_volume *sv = a->volume;
     struct export_client *c = a->client;
-    struct writer_lock lock = label_writer_lock(label_of(a->volume));
+    const struct label *label = served_label(sv);
+    struct writer_lock lock = label_writer_lock(label);
+
+    if (uses_common_token(sv, c) && machines_have_level(sv) && label_is(label, IS_LOCKED))
+        return admit_beside_lock(a, ret);
     if (c->claim.writer.id == 0 || c->read_only)
         return true;
 
@@ -220,20 +323,28 @@ bool locking_admit(struct admission *a, struct export_answer *ret)
     }
 
     /* A holder that was replaced has an old serial, with which the client could never write. */
-    bool is_in_force = has_level(a->volume) && !(label_of(a->volume)->flags & LABEL_MULTI_WRITER);
-    if (is_in_force && !c->only_asks && !volume_has_lease(a->volume->volume))
+    bool is_in_force = has_level(sv) && writer_lock_applies(label);
+    if (is_in_force && !c->only_asks && !volume_has_lease(sv->volume))
         return false;
 
+    struct host_token host;
     c->claim.serial = lock.serial;
-    bool is_locked_out =
-        writer_lock_is_held(&lock) && !writer_equal(&lock.writer, &c->claim.writer);
-    return !is_locked_out || admit_beside_lock(a, &lock.writer, ret);
+    if (label_is(label, IS_LOCKED))
+        return writer_equal(&lock.writer, &c->claim.writer) ? admit_lock_owner(a, ret)
+                                                            : admit_beside_lock(a, ret);
+    if (is_in_force && locking_find_attached_host(sv, label, &host))
+        return admit_beside_host(a, host.host, ret);
+    return true;
 }
 
 void locking_enter(struct admission *a)
 {
     a->is_claimant = a->client->claim.writer.id != 0 && nbd_client_writes(a->client);
     a->predates_lock = !has_level(a->volume);
+
+    /* B2: an idle client must have been probed by the time that another machine asks. */
+    if (a->is_claimant)
+        nbd_client_probe(a->client);
 }
 
 /* ---- taking and releasing ---- */
@@ -243,10 +354,19 @@ void locking_leave(struct admission *a)
 {
     struct served_volume *sv = a->volume;
     const struct export_client *c = a->client;
-    bool counts = sv->relay.own && is_contender(sv, a);
-    a->is_claimant = false;
+    bool counts = sv->relay.own && locking_is_contender(sv, a);
+    bool is_owner = counts && writer_lock_is_held_by(served_label(sv), &c->claim);
+    bool has_written = c->has_sent_write || a->was_given_lock;
+    a->is_claimant = a->was_given_lock = false;
     if (!counts)
         return;
+
+    /* L9: only the remembered writer matters. It has moved away if another machine remains. */
+    if (!writer_lock_applies(served_label(sv))) {
+        if (!is_owner)
+            return;
+        has_written |= locking_find_machines(sv).first != NULL;
+    }
 
     /* A reboot leaves connections behind, which end late and by a reset. They have been silent
      * since the machine connected again. */
@@ -255,7 +375,7 @@ void locking_leave(struct admission *a)
 
     /* A connection that has not written may be a mere `qemu-img info`, while the writer is between
      * two connections. */
-    if (c->has_left && c->has_sent_write)
+    if (c->has_left && has_written)
         sv->departure = (struct departure){c->claim.writer.id, a->joined_ns};
     else if (may_return && sv->departure.writer_id == c->claim.writer.id)
         sv->departure = (struct departure){0};
@@ -264,7 +384,7 @@ void locking_leave(struct admission *a)
 
 bool locking_is_releasing(const struct served_volume *sv)
 {
-    struct writer_lock lock = label_writer_lock(label_of(sv));
+    struct writer_lock lock = label_writer_lock(served_label(sv));
     return writer_lock_is_held(&lock) && lock.writer.id == sv->departure.writer_id &&
            !locking_has_connection(sv);
 }
@@ -272,22 +392,82 @@ bool locking_is_releasing(const struct served_volume *sv)
 /* Returns the oldest connected client that has sent a write and lacks the lock, or NULL. It may
  * have written before the cluster had the level, or while the volume had the property multi-writer.
  */
-static const struct writer *find_unlocked_writer(const struct served_volume *sv)
+static const struct writer_claim *find_unlocked_writer(const struct served_volume *sv)
 {
     list_for_each(l, &sv->admissions) {
         const struct admission *a = admission_at(l);
         const struct export_client *c = a->client;
         bool has_written = a->is_claimant && c->has_sent_write && nbd_client_is_active(c);
-        if (has_written && writer_lock_judge(label_of(sv), &c->claim) == WRITER_NEEDS_LOCK)
-            return &c->claim.writer;
+        if (has_written && writer_lock_judge(served_label(sv), &c->claim) == WRITER_NEEDS_LOCK)
+            return &c->claim;
     }
     return NULL;
+}
+
+void locking_take(const struct served_volume *sv, struct label *next,
+                  const struct writer_claim *claim)
+{
+    writer_lock_take(next, &claim->writer, machines_have_level(sv) ? claim->place : 0);
+}
+
+/* L2: no write of the old writer may follow the release. */
+static bool edit_held_lock(struct served_volume *sv, struct label *next)
+{
+    if (!locking_is_releasing(sv) || volume_export(sv->volume)->n_disowned > 0)
+        return false;
+
+    /* L9: the target of a migration is remembered in place of its source. */
+    struct writing_machines remaining = locking_find_machines(sv);
+    if (!writer_lock_applies(next) && remaining.first && !remaining.second) {
+        MARK("lock: the target of a migration is remembered");
+        locking_take(sv, next, &remaining.first->claim);
+        sv->departure = (struct departure){0};
+    } else {
+        MARK("lock: released");
+        writer_lock_release(next);
+    }
+    return true;
+}
+
+static bool edit_free_lock(struct served_volume *sv, const struct writer_claim *waiter,
+                           struct label *next)
+{
+    const struct writer_claim *claim = find_unlocked_writer(sv);
+    struct host_token host;
+    if (!claim)
+        claim = waiter;
+
+    /* L7: the upgrade must not stop a cluster file system, or a volume that can have no lock. */
+    if (needs_multi_writer(sv) || (claim && !label_has_room_for_lock(next))) {
+        log_warning("volume %s gets the property multi-writer, because %s", next->name,
+                    label_has_room_for_lock(next)
+                        ? "two machines have it open for writing"
+                        : "its list of clients leaves no room for the writer's lock");
+        next->flags |= LABEL_MULTI_WRITER;
+        writer_lock_follow_flag(next);
+        return true;
+    }
+    if (!claim)
+        return false;
+
+    /* L8: the client was admitted before the attachment, or before the cluster had the level. */
+    if (locking_find_attached_host(sv, next, &host)) {
+        log_warning("volume %s: %s gets no writer's lock, because %s has attached the volume as "
+                    "shared",
+                    next->name, claim->writer.name, host.host);
+        writer_lock_outdate_claims(next);
+    } else {
+        MARK("lock: taken");
+        locking_take(sv, next, claim);
+    }
+    return true;
 }
 
 bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct label *next)
 {
     struct served_volume *sv = served_volume;
-    if (!has_level(sv) || (next->flags & LABEL_MULTI_WRITER))
+    struct writer_lock lock = label_writer_lock(next);
+    if (!has_level(sv))
         return false;
 
     if (waiter && writer_lock_needs_bar(next, waiter)) {
@@ -299,34 +479,11 @@ bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct
         return true;
     }
 
-    /* L2: no write of the old writer may follow the release. */
-    if (label_is(next, IS_LOCKED)) {
-        bool releases = locking_is_releasing(sv) && volume_export(sv->volume)->n_disowned == 0;
-        MARK_IF(releases, "lock: released");
-        if (releases)
-            writer_lock_release(next);
-        return releases;
-    }
-
-    const struct writer *writer = find_unlocked_writer(sv);
-    if (!writer && waiter)
-        writer = &waiter->writer;
-
-    /* L7: the upgrade must not stop a cluster file system, or a volume that can have no lock. */
-    if (needs_multi_writer(sv) || (writer && !label_has_room_for_lock(next))) {
-        log_warning("volume %s gets the property multi-writer, because %s", next->name,
-                    label_has_room_for_lock(next)
-                        ? "two machines have it open for writing"
-                        : "its list of clients leaves no room for the writer's lock");
-        next->flags |= LABEL_MULTI_WRITER;
-        writer_lock_follow_flag(next);
+    if (machines_edit(sv, next))
         return true;
-    }
-
-    MARK_IF(writer, "lock: taken");
-    if (writer)
-        writer_lock_take(next, writer);
-    return writer;
+    if (writer_lock_is_held(&lock))
+        return edit_held_lock(sv, next);
+    return writer_lock_applies(next) && edit_free_lock(sv, waiter, next);
 }
 
 void locking_review(struct served_volume *sv)
@@ -334,29 +491,4 @@ void locking_review(struct served_volume *sv)
     bool has_work = locking_is_releasing(sv) || needs_multi_writer(sv) || find_unlocked_writer(sv);
     if (has_work && has_level(sv) && sv->relay.own)
         volume_review_lock(sv->volume);
-}
-
-/* ---- the commands of managers ---- */
-
-bool locking_allows_change(const struct served_volume *sv, const struct label *to, struct why *why)
-{
-    const struct label *from = label_of(sv);
-    bool ends_multi_writer = from->flags & ~to->flags & LABEL_MULTI_WRITER;
-    if (ends_multi_writer && have_two_writers(sv, false)) {
-        why_set(why, "two machines have volume %s open for writing; disconnect one first",
-                from->name);
-        return false;
-    }
-    if (ends_multi_writer && !label_has_room_for_lock(to)) {
-        why_set(why, "the list of clients leaves no room for the writer's lock; shorten it first");
-        return false;
-    }
-
-    /* C1: the writer may connect again by name, and reach the next volume that gets this name. */
-    bool is_renamed = strcmp(from->name, to->name) != 0;
-    if (is_renamed && label_is(from, IS_LOCKED) && !locking_has_connection(sv)) {
-        permit_explain(IS_LOCKED, from, why);
-        return false;
-    }
-    return true;
 }

@@ -21,6 +21,7 @@
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
+#include "nbdserver/nbd/conn.h"
 #include "nbdserver/service/access.h"
 
 /* The holder's barrier may wait for many writes. The holder itself gives up earlier than this. */
@@ -30,6 +31,9 @@
 /* A storage host that reaches no majority for this long lets another front end try. */
 #define CUT_OFF_NS (5 * NS_PER_S)
 #define HANDOVER_LEASES UINT64_C(3) /* The time that a successor gets to take the volume. */
+#define PING_NS NS_PER_S
+/* A second refusal within this time comes from the same cause as the first (B5). */
+#define DOUBT_NS (60 * NS_PER_S)
 
 struct relay_client {
     struct list link; /* relay->clients */
@@ -47,8 +51,12 @@ struct relay_client {
     char name_text[EXPORT_NAME_MAX_BYTES];
     uint32_t refusal;    /* The holder's final refusal, or 0. to_holder.problem has the reason. */
     bool withholds_disc; /* The client is gone, but may return and needs its lock then. */
-    uint64_t next_open_ns;
+    uint64_t opened_ns, next_open_ns;
     uint64_t delivery_mark, progress_ns, stall_ns;
+    /* It tells the holder that a remote writer still answers. */
+    struct export_request ping;
+    bool is_pinging;
+    uint64_t pinged_ns; /* When the last ping was answered. */
 };
 
 static void client_pump(struct relay_client *rc);
@@ -166,6 +174,7 @@ static void client_connect(struct relay_client *rc)
     if (rc->refusal || !watcher_is_up(&r->watcher) || now < rc->next_open_ns)
         return;
 
+    rc->opened_ns = now;
     rc->next_open_ns = now + watcher_retry_ns(&rc->to_holder);
 
     /* A holder of version 0.4 refuses this option. */
@@ -228,10 +237,36 @@ static void client_refused(struct relay_client *rc, const struct nbd_link *l)
     if (l->refusal_code == NBD_REFUSAL_NOT_LISTED && rc->name.has_token)
         TEXT_SET(rc->to_holder.problem, ACCESS_ENDED);
 
+    if (rc->client && l->refusal_code == NBD_REFUSAL_OTHER_MACHINE)
+        nbd_client_raise_standing(rc->client, BOOT_IS_COPY);
+
     if (rc->client && rc->name.is_bound)
         nbd_client_drop(rc->client, rc->to_holder.problem);
     else if (rc->client)
         nbd_client_wake(rc->client);
+}
+
+/*
+ * B5: this boot writes from another address. That may be this machine, whose older connections have
+ * kept their address. It closes them, and takes only the next such refusal for proof of a copy.
+ */
+static void doubt_refusal(struct relay_client *rc)
+{
+    struct relay *r = rc->relay;
+    uint64_t now = io_now(r->reactor);
+    bool has_reopened = r->reopened_ns != 0 && now - r->reopened_ns < DOUBT_NS;
+    if (has_reopened && rc->opened_ns > r->reopened_ns) {
+        rc->to_holder.refusal_code = NBD_REFUSAL_OTHER_MACHINE;
+        return;
+    }
+
+    MARK("relay: a machine closes its connections from another address");
+    rc->to_holder.refusal = 0;
+    r->reopened_ns = now;
+    nbd_link_close(&r->watcher.link);
+    list_for_each(n, &r->clients)
+        if (client_of(n)->name.local)
+            nbd_link_close(&client_of(n)->to_holder);
 }
 
 /* Queues the unanswered requests again, except for the writes that must not be repeated. */
@@ -242,6 +277,12 @@ static void on_link_closed(struct nbd_link *l)
     /* The calls below may end the client, and client_pump() must not free `rc` meanwhile. */
     rc->pumping = true;
 
+    if (rc->is_pinging)
+        list_remove(&rc->ping.link);
+    rc->is_pinging = false;
+
+    if (is_verdict(l) && l->refusal_code == NBD_REFUSAL_OTHER_ADDRESS)
+        doubt_refusal(rc);
     if (is_verdict(l))
         client_refused(rc, l);
 
@@ -292,6 +333,29 @@ static void replace_stalled_link(struct relay_client *rc, uint64_t now)
     }
 }
 
+static void on_ping(struct export_request *ping)
+{
+    struct relay_client *rc = container_of(ping, struct relay_client, ping);
+    rc->is_pinging = false;
+    rc->pinged_ns = io_now(rc->relay->reactor);
+}
+
+/* B2: the holder cannot probe the client of a standby, so each ping stands for a new answer. */
+static void ping_for_remote_writer(struct relay_client *rc, uint64_t now)
+{
+    const struct export_client *c = rc->client;
+    bool is_remote_writer = c && !c->is_local && c->claim.writer.id != 0 && nbd_client_writes(c);
+    bool is_due = !rc->is_pinging && now >= rc->pinged_ns + PING_NS;
+    if (!is_remote_writer || !is_due || rc->to_holder.state != NBD_LINK_UP)
+        return;
+    if (nbd_client_probe(c).alive_ns <= rc->pinged_ns)
+        return;
+
+    rc->ping = (struct export_request){.op = EXPORT_FLUSH, .done = on_ping};
+    rc->is_pinging = true;
+    nbd_link_send(&rc->to_holder, &rc->ping);
+}
+
 /*
  * A front end that serves a snapshot has no lease to lose, and answers pings even if it reaches no
  * replica. It then admits no client, so a new handshake of the watcher makes the search continue.
@@ -313,11 +377,16 @@ static void recheck_snapshot_server(struct relay_client *rc, uint64_t now)
 static void end_link(struct relay_client *rc)
 {
     struct nbd_link *l = &rc->to_holder;
-    list_for_each(n, &l->sent)
+    bool has_requests = false;
+    list_for_each(n, &l->sent) {
+        if (request_of(n) == &rc->ping)
+            continue;
         if (!request_of(n)->abandoned)
             return;
+        has_requests = true;
+    }
 
-    if (list_empty(&l->sent) && !rc->withholds_disc)
+    if (!has_requests && !rc->withholds_disc)
         nbd_link_finish(l);
     else
         nbd_link_close(l); /* The holder then drops the requests that have no slot. */
@@ -416,6 +485,8 @@ static struct relay_client *client_new(struct relay *r, struct export_client *cl
     nbd_link_init(&rc->to_holder, r->reactor, &link_handler, rc);
     rc->to_holder.tls = r->tls;
     rc->to_holder.book = r->watcher.book;
+    rc->to_holder.boot = r->boot;
+    rc->to_holder.standing = client->binding ? &client->binding->standing : NULL;
     rc->to_holder.only_asks = client->only_asks;
     rc->to_holder.admission_ns = ADMISSION_NS;
 
@@ -499,6 +570,7 @@ void relay_leave(struct export_client *client)
     /* L5: a DISC would make the holder release the writer's lock. */
     rc->withholds_disc =
         client->claim.writer.id != 0 && nbd_client_writes(client) && !client->has_left;
+    rc->to_holder.standing = NULL;
     rc->client = NULL;
     client->data = NULL;
     client_pump(rc);
@@ -662,6 +734,7 @@ static void watch_holder(struct relay *r)
         struct relay_client *rc = client_of(n);
         replace_stalled_link(rc, io_now(r->reactor));
         recheck_snapshot_server(rc, io_now(r->reactor));
+        ping_for_remote_writer(rc, io_now(r->reactor));
         has_local_writer |= rc->name.is_bound && may_repeat(rc) && nbd_client_writes(rc->client);
     }
 
@@ -788,6 +861,7 @@ void relay_open(struct relay *r, const struct export_name *what, const char *nam
     };
     TEXT_SET(r->watcher.name.via, r->frontend_name);
     watcher_init(&r->watcher, r->reactor, r->tls);
+    r->watcher.link.boot = r->boot;
 
     r->timer.fn = on_timer;
     list_init(&r->clients);

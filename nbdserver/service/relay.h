@@ -16,6 +16,7 @@ struct relay {
     struct reactor *reactor;
     const struct book *book;
     const char *frontend_name;
+    uint32_t boot;         /* As in struct service_options. */
     struct volume *volume; /* NULL on a client host. */
     struct tls *tls;       /* The cluster's credentials, as in struct nbd_link. */
     /* As in volume_options. It applies to requests that cannot be sent to any holder. */
@@ -42,6 +43,7 @@ struct relay {
     bool closing;
     uint64_t cut_off_since_ns;  /* Since when attachments have waited for the replicas, or 0. */
     uint64_t shut_out_since_ns; /* Since when clients have not reached the holder, or 0. */
+    uint64_t reopened_ns;       /* When a refusal last made it close all its links (B5), or 0. */
     struct list clients;
     struct timer timer;
     struct error_filter log_filter;

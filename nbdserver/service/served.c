@@ -108,6 +108,8 @@ static void follow_label(struct served_volume *sv)
     /* C10: a removed client must not write later, even if it has sent DISC and hung up. */
     if (label_may_exclude(&sv->label, label))
         nbd_server_abandon_disowned(&sv->service->nbd, session);
+    machines_follow_label(sv, &sv->label);
+    lock_changes_follow(sv, &sv->label);
     sv->label = *label;
 }
 
@@ -149,6 +151,7 @@ static void on_fenced(void *user, struct volume *v)
     relay_fenced(&sv->relay);
     sv->command_until_ns = 0;
     sv->departure = (struct departure){0}; /* The writer may return at another holder. */
+    sv->machines.checked_ns = 0;
     served_close_unused_soon(s);
 
     if (s->cb.on_fenced)
@@ -281,6 +284,7 @@ void served_review(struct served_volume *sv)
 {
     status_measure(sv);
     admission_drop_removed(sv);
+    machines_review(sv);
     locking_review(sv);
 
     sv->relay.may_offer = has_client_that_follows(sv);

@@ -7,6 +7,8 @@
  * - admission.c: finding, opening and checking the volume that a client has named.
  * - writers.c: the holder's rules that keep abandoned writes from arriving late.
  * - locking.c: the holder's rules for the writer's lock.
+ * - lock_changes.c: its part in the managers' commands that concern that lock.
+ * - machines.c: the holder's rules by which a credential writes from one machine.
  * - forward.c: the directory of a client host, which replaces admission.c there.
  * - snapshots.c: the exports of snapshots.
  * - commands.c: the managers' commands.
@@ -15,6 +17,7 @@
 #ifndef QBD_NBDSERVER_SERVICE_SERVED_H
 #define QBD_NBDSERVER_SERVICE_SERVED_H
 
+#include "base/proto/permit.h"
 #include "base/rpc/lookup.h"
 #include "nbdserver/volume/common/limiter.h"
 #include "nbdserver/service/relay.h"
@@ -28,6 +31,34 @@
 struct departure {
     uint32_t writer_id;
     uint64_t joined_ns;
+};
+
+/* A machine that has not answered for this long loses its seat to another one that wants it. */
+#define MACHINE_SILENCE_NS (10 * NS_PER_S)
+/* The status names two machines for this long after the last refusal. */
+#define MACHINE_CONFLICT_NS (600 * NS_PER_S)
+
+struct machine_address {
+    char s[ADDRESS_MAX_BYTES];
+};
+
+/* Two machines that have presented one credential. All zeroes mean "none". */
+struct machine_conflict {
+    uint64_t at_ns;
+    uint64_t token; /* 0 if the credential is a certificate or a key. */
+    char credential[NAME_MAX_BYTES];
+    struct machine_address owner; /* "" if that machine is not connected. */
+    struct machine_address refused;
+};
+
+/* The holder's knowledge of the machines that have seats (machines.c). */
+struct machine_watch {
+    uint64_t listens_since_ns; /* It has served without a break since then. */
+    uint64_t checked_ns;       /* When that was last found to be so, or 0. */
+    uint64_t recorded_ns;      /* When a seat last changed in the label. */
+    /* When the owner of each seat was last heard. The last element is that of the lock. */
+    uint64_t seen_ns[LABEL_BOOTS_MAX + 1];
+    struct machine_conflict conflict;
 };
 
 /* A volume that the service has open, as its holder or as a standby. */
@@ -60,6 +91,7 @@ struct served_volume {
     uint64_t size_bytes;
     uint64_t n_tickets;
     struct departure departure;
+    struct machine_watch machines;
     /* The requests in the last interval, its length, and the time at which it ended. */
     struct traffic traffic;
     uint64_t read_bytes, written_bytes; /* The sums of all intervals. */
@@ -87,11 +119,23 @@ struct admission {
     uint64_t joined_ns;
     uint64_t barrier_session; /* The session in which it has retired relay connections, or 0. */
     bool is_claimant;         /* It is admitted for writing, and has a claim. */
+    bool was_given_lock;      /* A command has given it the lock, which counts as a write (L5). */
+    bool awaits_seat;         /* The label is about to record its machine. */
     bool predates_lock;       /* It was admitted before the cluster had WRITER_LOCK_LEVEL. */
     /* The resolvers fetch the table of a snapshot's volume, or the tables for LIST. */
     struct resolver *resolver;
     uint32_t n_resolvers;
 };
+
+static inline const struct label *served_label(const struct served_volume *sv)
+{
+    return &volume_membership(sv->volume)->label;
+}
+
+static inline const struct admission *admission_at(const struct list *link)
+{
+    return container_of(link, struct admission, link);
+}
 
 /* Returns the client of an element of a list of admissions. */
 static inline struct export_client *admission_client(struct list *link)
@@ -163,6 +207,19 @@ bool locking_admit(struct admission *a, struct export_answer *ret);
 /* Call these when a client was admitted by any holder, and before it leaves its volume. */
 void locking_enter(struct admission *a);
 void locking_leave(struct admission *a);
+/* Returns true if the lock lets this admitted connection write, now or after a first write. */
+bool locking_is_contender(const struct served_volume *sv, const struct admission *a);
+/* Two connections of different machines without a token that may write. Each may be NULL. */
+struct writing_machines {
+    const struct export_client *first, *second;
+};
+struct writing_machines locking_find_machines(const struct served_volume *sv);
+/* Finds a host whose attachment keeps such machines from taking the lock of `label` (L8). */
+bool locking_find_attached_host(const struct served_volume *sv, const struct label *label,
+                                struct host_token *ret);
+/* Gives the lock of `next` to the claim's machine. */
+void locking_take(const struct served_volume *sv, struct label *next,
+                  const struct writer_claim *claim);
 /* Returns true if the lock is held, and its writer is connected. */
 bool locking_has_connection(const struct served_volume *sv);
 /* Returns true if the lock is about to be released. The volume must stay open until then. */
@@ -171,9 +228,45 @@ bool locking_is_releasing(const struct served_volume *sv);
 bool locking_is_off(const struct served_volume *sv);
 /* Has the lock taken or released if that is due. Call it about once a second. */
 void locking_review(struct served_volume *sv);
-/* See edit_lock and allows_change in struct volume_callbacks. */
+/* See edit_lock in struct volume_callbacks. */
 bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct label *next);
-bool locking_allows_change(const struct served_volume *sv, const struct label *to, struct why *why);
+
+/* ---- nbdserver/service/lock_changes.c ---- */
+/* Completes the lock in the label of a command. Returns false with a refusal in `why`. */
+bool lock_changes_check(const struct served_volume *sv, struct label *to, struct why *why);
+/* Call it when the volume's label has replaced `from`. */
+void lock_changes_follow(struct served_volume *sv, const struct label *from);
+
+/* ---- nbdserver/service/machines.c ---- */
+enum seat_verdict {
+    SEAT_IS_OWN,               /* The client's machine has the seat, or needs none. */
+    SEAT_IS_FREE,              /* It gets the seat soon, and the client is woken then. */
+    SEAT_IS_IN_DOUBT,          /* Another machine has it, and may still answer. */
+    SEAT_NEEDS_NEW_CONNECTION, /* The client's handshake is older than the label. */
+    SEAT_IS_TAKEN,             /* Another machine has it, and has answered since the client came. */
+    SEAT_IS_LOST,              /* The client's boot may not take it. */
+};
+/* For a client that the label admits at the holder: decides whether its machine may write. */
+enum seat_verdict machines_seat(struct admission *a);
+/* Does that for a client with a token. Returns false with a wait or a refusal in *ret. */
+bool machines_admit_token(struct admission *a, struct export_answer *ret);
+/* Sets a refusal in *ret if the token of an admitted client has passed to another boot. */
+void machines_check_boot(const struct served_volume *sv, const struct export_client *c,
+                         struct export_answer *ret);
+/* Returns true after it has given a seat in `next`, which is a copy of the label, to a machine. */
+bool machines_edit(struct served_volume *sv, struct label *next);
+/* Call it when the volume's label has replaced `from`. */
+void machines_follow_label(struct served_volume *sv, const struct label *from);
+/* Notes which machines still answer. Call it about once a second. */
+void machines_review(struct served_volume *sv);
+bool machines_have_level(const struct served_volume *sv);
+bool machines_is_silent(const struct served_volume *sv, const struct export_client *c);
+/* Returns true if the client's token, which is then in *ret, has no seat. */
+bool machines_lacks_boot(const struct served_volume *sv, const struct export_client *c,
+                         struct host_token *ret);
+/* Returns the address of the client's machine without a port, or the name of this host. */
+struct machine_address machines_address_of(const struct served_volume *sv,
+                                           const struct export_client *c);
 
 /* ---- nbdserver/service/forward.c ---- */
 extern const struct export_directory forward_directory;
@@ -200,8 +293,7 @@ void snapshots_close(struct service *s);
 
 /* ---- commands.c and status.c: callbacks of the admin listener and of volumes ---- */
 void commands_request(struct caller *c, const struct msg *m);
-bool commands_allow_change(void *served_volume, const struct group_command *command,
-                           struct why *why);
+bool commands_allow_change(void *served_volume, struct group_command *command, struct why *why);
 void commands_evict_clients(void *served_volume, const struct group_command *command);
 /* Measures the traffic that the status reports. Call it about once a second. */
 void status_measure(struct served_volume *sv);

@@ -86,6 +86,7 @@ struct relay service_relay(const struct service *s, void (*on_state)(void *, str
         .reactor = s->reactor,
         .book = s->options.book,
         .frontend_name = s->options.name,
+        .boot = s->options.boot,
         .tls = s->options.cluster_tls,
         .fail_after_ns = s->options.fail_after_ns,
         .on_state = on_state,

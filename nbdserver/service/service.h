@@ -46,6 +46,7 @@ struct service_options {
     bool admits_local;
     uint32_t connections_max;     /* The limit for NBD connections. 0 selects the default. */
     struct uuid identity;         /* The identity of this front end in the book. */
+    uint32_t boot;                /* See struct nbd_boot. 0 if the machine's boot is unknown. */
     int pid;                      /* The process ID to show in the status. */
     uint64_t payload_limit_bytes; /* The limit for client data in memory. 0 selects the default. */
     uint64_t retain_bytes, inflight_bytes, fail_after_ns; /* See struct volume_options. */

@@ -40,6 +40,8 @@ int attachment_socket_open(struct service *s, const char *address, const struct 
     sock->binding = must_calloc(1, sizeof *sock->binding);
     sock->binding->refs = 1;
     sock->binding->name = *name;
+    sock->binding->boot = s->options.boot;
+    sock->binding->standing = BOOT_IS_NEW;
 
     /* On a storage host, the socket's clients have that host's rights (C1). */
     sock->binding->who.is_operator = !s->options.only_forwards && s->options.cluster_tls;
@@ -63,6 +65,8 @@ void attachment_socket_guard(struct attachment_socket *sock, struct socket_users
                                  .group = b->name.group,
                                  .token = b->name.token,
                                  .snapshot = b->name.snapshot_id};
+    b->standings = users;
+    b->standing = socket_users_standing(users, &b->key);
 }
 
 void attachment_socket_observe_devices(struct attachment_socket *sock, struct nbd_observer *o)
@@ -77,8 +81,13 @@ void attachment_socket_wait_for_space(struct attachment_socket *sock)
 
 void attachment_socket_fence(struct attachment_socket *sock)
 {
-    if (sock->binding->users)
-        socket_users_fence(sock->binding->users, &sock->binding->key, NULL);
+    const struct nbd_binding *b = sock->binding;
+    if (b->users)
+        socket_users_fence(b->users, &b->key, NULL);
+
+    /* With its users gone, the machine has no old cache, and may attach the volume as a new one. */
+    if (b->standings)
+        socket_users_set_standing(b->standings, &b->key, BOOT_IS_NEW);
 }
 
 struct socket_status attachment_socket_status(const struct attachment_socket *sock)
@@ -92,6 +101,7 @@ struct socket_status attachment_socket_status(const struct attachment_socket *so
         .absent_pid = b->users ? socket_users_find_absent(b->users, &b->key) : 0,
         .waits = stalled_ns != 0 && now < stalled_ns + 2 * REPORT_INTERVAL_NS,
         .was_refused = b->was_refused,
+        .is_copy = b->standing == BOOT_IS_COPY,
         .refusal = b->refusal};
 }
 

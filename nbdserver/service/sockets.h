@@ -20,8 +20,8 @@ MUST_USE int attachment_socket_open(struct service *s, const char *address,
                                     const struct export_name *name, struct attachment_socket **ret);
 /*
  * Makes a new socket refuse fenced processes, and with `is_exclusive` admit one writing process.
- * `users` must outlive the service. The socket of a device stays as it is, because the host's
- * service connects the devices of all attachments.
+ * `users` must outlive the service, and also keeps the standing of this boot. The socket of a
+ * device admits all processes, because the host's service connects the devices of all attachments.
  */
 void attachment_socket_guard(struct attachment_socket *sock, struct socket_users *users,
                              bool is_exclusive);
@@ -29,7 +29,7 @@ void attachment_socket_guard(struct attachment_socket *sock, struct socket_users
 void attachment_socket_observe_devices(struct attachment_socket *sock, struct nbd_observer *o);
 /* Makes the writes of a new socket wait for space, instead of failing with ENOSPC. */
 void attachment_socket_wait_for_space(struct attachment_socket *sock);
-/* Fences the socket's processes, even if the next attachment has the same token. */
+/* For a detach: fences the socket's processes, even if the next attachment has the same token. */
 void attachment_socket_fence(struct attachment_socket *sock);
 /* Listens anew, which restores a deleted socket file. The clients stay. Returns 0 or -errno. */
 MUST_USE int attachment_socket_listen(struct attachment_socket *sock, const char *address);
@@ -43,6 +43,7 @@ struct socket_status {
     int64_t absent_pid;                /* See socket_users_find_absent(). */
     bool waits;                        /* A request or a handshake has been waiting for seconds. */
     bool was_refused;                  /* The cluster has refused the most recent client. */
+    bool is_copy;                      /* The token belongs to another machine. */
     enum nbd_refusal refusal;
 };
 struct socket_status attachment_socket_status(const struct attachment_socket *sock);

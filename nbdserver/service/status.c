@@ -253,11 +253,6 @@ static void add_dependent_clients(const struct service *s, json_t *o)
     json_decref(local.seen);
 }
 
-static const char *sender_of(const struct export_client *c)
-{
-    return c->peer ? c->peer->name : "";
-}
-
 /* The connection of a dead host lingers for minutes, but the pings of its watcher stop at once. */
 static bool host_is_heard(const struct served_volume *sv, const struct export_client *c)
 {
@@ -267,7 +262,7 @@ static bool host_is_heard(const struct served_volume *sv, const struct export_cl
     list_for_each(n, &sv->admissions) {
         const struct export_client *other = admission_client(n);
         bool is_relay_of_host = other->asked.relay && nbd_client_is_active(other) &&
-                                strcmp(sender_of(other), sender_of(c)) == 0;
+                                strcmp(export_client_sender(other), export_client_sender(c)) == 0;
         if (is_relay_of_host &&
             io_now(sv->service->reactor) < nbd_client_heard_ns(other) + REPORT_FRESH_NS)
             return true;
@@ -291,16 +286,26 @@ static bool writers_are_local(const struct served_volume *sv)
     return has_writer;
 }
 
+/* Returns the credential of a recent conflict, the address that has it and the refused address. */
+static json_t *describe_conflict(const struct served_volume *sv)
+{
+    const struct machine_conflict *c = &sv->machines.conflict;
+    if (c->at_ns == 0)
+        return json_null();
+    return json_pack("[o o o b]", json_lossy_string(c->credential), json_lossy_string(c->owner.s),
+                     json_lossy_string(c->refused.s), c->token != 0);
+}
+
 /*
  * Returns an array with the interval in milliseconds, the counters of struct traffic, the names of
  * the clients, the token and the kind of each attachment that writes, the names of the clients
- * that use no attachment, and the results of writers_are_local(), locking_has_connection() and
- * locking_is_off().
+ * that use no attachment, the results of writers_are_local(), locking_has_connection(),
+ * locking_is_off() and describe_conflict(), and the hosts that write without a recorded boot.
  */
 static json_t *describe_usage(const struct served_volume *sv)
 {
     json_t *counts = json_array(), *names = json_array(), *writers = json_object(),
-           *direct = json_array();
+           *direct = json_array(), *without_boot = json_array();
 
     for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
         json_array_append_new(counts, json_integer((json_int_t)sv->traffic.count[i]));
@@ -318,15 +323,20 @@ static json_t *describe_usage(const struct served_volume *sv)
         if (is_attached_writer && json_object_size(writers) < LISTED_MAX && host_is_heard(sv, c))
             json_object_set_new(writers, host, json_sprintf("%" PRIx64, c->asked.token));
 
+        struct host_token token;
+        bool lacks_boot = sv->relay.own && machines_lacks_boot(sv, c, &token);
+        if (lacks_boot && json_array_size(without_boot) < LISTED_MAX)
+            json_add_unique(without_boot, json_lossy_string(token.host));
+
         if (is_direct(c) && json_array_size(direct) < LISTED_MAX)
             json_add_unique(direct, json_lossy_string(name_client(&c->who).text));
         if (!c->asked.standby && json_array_size(names) < LISTED_MAX)
             json_add_unique(names, json_lossy_string(name_client(&c->who).text));
     }
 
-    return json_pack("[I o o o o b b b]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names,
-                     writers, direct, writers_are_local(sv), locking_has_connection(sv),
-                     locking_is_off(sv));
+    return json_pack("[I o o o o b b b o o]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts,
+                     names, writers, direct, writers_are_local(sv), locking_has_connection(sv),
+                     locking_is_off(sv), describe_conflict(sv), without_boot);
 }
 
 struct ranked_volume {

@@ -48,6 +48,11 @@ static bool is_same_client(const struct export_client *x, const struct export_cl
 static void retire_older_connections(struct export_client *c)
 {
     const struct admission *a = c->admission;
+
+    /* A write that the lock refuses may be that of another machine with the same certificate. */
+    if (a->is_claimant && !locking_is_contender(a->volume, a))
+        return;
+
     list_for_each(n, &a->volume->admissions) {
         struct export_client *old = admission_client(n);
         bool is_remote_single = is_active_writer(old) && old->asked.single && !old->is_local;
@@ -60,11 +65,6 @@ static void retire_older_connections(struct export_client *c)
 }
 
 /* ---- the barrier ---- */
-
-static const char *peer_name(const struct export_client *c)
-{
-    return c->peer ? c->peer->name : "";
-}
 
 /*
  * C3: a new writer retires the relay connections of all local writers. Each front end then opens a
@@ -81,7 +81,7 @@ static void retire_relays(struct served_volume *sv, const struct export_client *
             continue;
 
         bool is_predecessor = old->ticket.serial == c->asked.ticket.serial &&
-                              strcmp(peer_name(old), peer_name(c)) == 0;
+                              strcmp(export_client_sender(old), export_client_sender(c)) == 0;
         if (has_ticket ? is_predecessor : old->is_local) {
             MARK_IF(has_ticket, "writers: a ticket retires its predecessor");
             MARK_IF(!has_ticket, "writers: a new writer retires a relay connection");

@@ -75,8 +75,9 @@ struct volume_callbacks {
      * the requests that have no slot with ESHUTDOWN (P11).
      */
     void (*evict_clients)(void *user, const struct group_command *command);
-    /* Called before each change. To refuse it, describe the clients in `why` and return false. */
-    bool (*allows_change)(void *user, const struct group_command *command, struct why *why);
+    /* Called before each change, and may complete the writer's lock in its label. To refuse the
+     * change, describe the clients in `why` and return false. */
+    bool (*allows_change)(void *user, struct group_command *command, struct why *why);
     /*
      * Called when the label may change, while a write of `waiter` needs the lock or a bar, or
      * after volume_review_lock(). `waiter` may be NULL. Return true after editing `next`, which is

@@ -26,7 +26,8 @@ harness(volume_harness nbdserver/fake_finder.c nbdserver/fake_replica.c
   nbdserver/volume_harness.c USES qbd_nbdserver record)
 harness(mirror_rig manager/mirror_rig.c manager/mirror_steps.c USES cluster_rig qbd_tools)
 harness(target_rig manager/target_rig.c USES cluster_rig)
-harness(client_rig nbdserver/client_rig.c ../sim/checks/history.c USES cluster_rig)
+harness(client_rig nbdserver/client_rig.c ../sim/checks/history.c
+  ../sim/workload/client_host.c USES cluster_rig)
 harness(fronts nbdserver/fronts.c USES volume_harness nbd_harness)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
 harness(resync_sources replica/resync_sources.c USES replica_harness)

@@ -440,6 +440,7 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
     struct service_options o = {.book = f->book,
                                 .identity = f->identity,
                                 .name = f->host,
+                                .client_tls_is_cluster = true, /* See sim_set_identities(). */
                                 .payload_limit_bytes = c->limits.payload_bytes,
                                 .retain_bytes = c->sizes.retain_bytes,
                                 .retain_total_bytes = c->sizes.retain_bytes,

@@ -169,6 +169,8 @@ set(rows
   "cluster/volatile_disk        nightly  -        -     15"
   "cluster/client_host          nightly  -        -     100"
   "cluster/remote_clients       nightly  -        -     30"
+  "cluster/copied_machine       nightly  -        -     90"
+  "cluster/migrations           nightly  -        -     60"
   "cluster/cut_off_writers      nightly  -        -     95"
   "cluster/old_hosts            nightly  -        -     60"
   "cluster/late_host            nightly  -        -     60"

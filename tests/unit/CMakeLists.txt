@@ -75,7 +75,7 @@ unit_tests(nbdserver/nbd nbd_* USES nbd_harness)
 unit_tests(nbdserver/volume volume* USES volume_harness PkgConfig::JANSSON)
 unit_tests(nbdserver/service admission snapshot_exports socket_users limiter
   USES fronts PkgConfig::JANSSON)
-unit_tests(nbdserver requests labels failover sockets writer_lock USES client_rig)
+unit_tests(nbdserver requests labels failover sockets writer_lock machines USES client_rig)
 unit_tests(nbdserver/service service threads USES volume_harness nbd_harness PkgConfig::JANSSON)
 
 unit_tests(tools backup bench* book_refresh cluster_needs histogram client disk_user freeze queue

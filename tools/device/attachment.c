@@ -14,6 +14,7 @@
 
 #include "base/daemon/device_state.h"
 #include "base/daemon/node_dir.h"
+#include "base/proto/client_list.h"
 #include "base/proto/table.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
@@ -52,6 +53,14 @@ bool attachment_name_is_valid(const char *name)
 {
     char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
     return parse_is_valid_name(name) || parse_snapshot_name(name, volume, snapshot);
+}
+
+bool attachment_machine_is_valid(const char *name)
+{
+    struct in6_addr ignored;
+    bool is_key = client_element_kind(name) == ELEMENT_PSK;
+    return parse_is_valid_name(is_key ? name + strlen(CLIENT_PSK) : name) ||
+           client_ip_parse(name, &ignored);
 }
 
 bool attachment_is_same(const struct attachment *a, const struct attachment *b)
@@ -476,8 +485,10 @@ bool attachment_find_second_host(struct cluster_handle *c, const struct attachme
     json_auto_t *volume = cluster_call(c, "GET", NULL, &ignored, "/v1/volumes/%" PRIu64, a->id);
     c->api = saved;
 
-    if (!json_text_or(volume, "attached_to", NULL) ||
-        json_unpack(volume, "{s[ss]}", "attached_hosts", &first, &second) < 0)
+    first = json_text_or(volume, "attached_to", NULL);
+    second = json_text_or(volume, "writer", NULL);
+    if (!first ||
+        (!second && json_unpack(volume, "{s[ss]}", "attached_hosts", &first, &second) < 0))
         return false;
 
     bool is_first = strcmp(first, c->host) == 0;
@@ -674,7 +685,9 @@ int attachment_close_socket(const struct cluster_handle *c, struct attachment *a
     if (was_open && attachment_save(c, a, why) < 0 && remove_record(c, a, why) < 0)
         return -1;
 
-    if (attachment_sync(&f, a, &state, why) == 0 || state.is_down)
+    int err = attachment_sync(&f, a, &state, why);
+    a->is_copy |= state.is_copy;
+    if (!err || state.is_down)
         return 0;
     return why_append(why, "the socket of %s may still be open, so run %s again", a->volume,
                       cluster_command(c, "qbd detach %s", a->volume).s);
@@ -694,6 +707,15 @@ int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool forc
 
     bool has_token = take_number(reply, "token", 16, &a->token);
     return has_token ? 0 : why_set(why, "the manager's reply has no token for %s", a->volume);
+}
+
+int attachment_admit_target(struct cluster_handle *c, const struct attachment *a,
+                            const char *client, struct why *why)
+{
+    json_t *body = json_pack("{ss so}", "host", c->host, "migrate_to", json_lossy_string(client));
+    json_auto_t *reply =
+        cluster_call(c, "POST", body, why, "/v1/volumes/%" PRIu64 "/attachment", a->id);
+    return reply ? 0 : -1;
 }
 
 static int end_token(struct cluster_handle *c, const struct attachment *a, struct why *why)
@@ -737,12 +759,19 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
     if (attachment_close_socket(c, a, why) < 0)
         return -1;
 
-    /* The CSI controller ends the token of a staged volume, and a snapshot has no token. */
-    if (!a->shared && !a->staged_at[0] && end_token(c, a, &cause) < 0)
+    /* The end of the token would fence the machine that has it, if that is between two connections.
+     * The CSI controller ends the token of a staged volume, and a snapshot has no token. */
+    bool ends_token = !a->is_copy && !a->staged_at[0] && uuid_is_zero(&a->snapshot);
+    if (a->is_copy)
+        fprintf(stderr,
+                "qbd: %s is detached here, and stays attached to the other machine named %s\n",
+                a->volume, c->host);
+
+    if (ends_token && !a->shared && end_token(c, a, &cause) < 0)
         return why_set(
             why, "%s is detached here, but may still be exclusive to this host: %s. Run %s later",
             a->volume, cause.text, cluster_command(c, "qbd detach %s", a->volume).s);
-    if (a->shared && !a->staged_at[0] && uuid_is_zero(&a->snapshot))
+    if (ends_token && a->shared)
         end_shared_token(c, a);
 
     if (remove_record(c, a, &cause) < 0)

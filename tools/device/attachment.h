@@ -36,11 +36,15 @@ struct attachment {
      */
     char staged_at[PATH_MAX];
     bool is_raw; /* It was staged as a raw block volume. */
+    /* When the socket was closed, its token belonged to another machine. It is not recorded. */
+    bool is_copy;
 };
 
 /* Returns true for VOLUME and for VOLUME@NAME. */
 bool attachment_name_is_valid(const char *name);
 /* Returns true if both are for the same volume, or for the same snapshot. */
+/* Accepts the name of a host, and the name, psk:NAME or IP address of a client. */
+bool attachment_machine_is_valid(const char *name);
 bool attachment_is_same(const struct attachment *a, const struct attachment *b);
 
 /* Decodes the contents of a file. Returns false if they are not valid. */
@@ -73,8 +77,8 @@ enum name_state {
 };
 enum name_state attachment_check_name(struct cluster_handle *c, const struct attachment *a,
                                       struct why *why);
-/* Finds the host that has an exclusive volume beside this host. Returns false if there is none, or
- * if no manager answers within a few seconds. */
+/* Finds the machine that has an exclusive volume beside this host. Returns false if there is none,
+ * or if no manager answers within a few seconds. */
 bool attachment_find_second_host(struct cluster_handle *c, const struct attachment *a,
                                  char ret[NAME_MAX_BYTES]);
 
@@ -120,9 +124,13 @@ MUST_USE int attachment_drop_clients(const struct host_frontend *f, const struct
 MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct attachment *a,
                                      struct why *why);
 
-/* Gets a->token from a manager. `beside` is the only other host that keeps its token, or NULL. */
+/* Gets a->token from a manager. `beside` is the only other machine that may still write, or NULL.
+ */
 MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
                                 const char *beside, struct why *why);
+/* Lets a client that has not joined write beside this host, as the target of a migration. */
+MUST_USE int attachment_admit_target(struct cluster_handle *c, const struct attachment *a,
+                                     const char *client, struct why *why);
 /* Saves the fallback of a record that has no current one. It ignores failures. */
 void attachment_ensure_fallback(const struct cluster_handle *c, const struct attachment *a);
 MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,

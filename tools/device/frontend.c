@@ -134,6 +134,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
     state->unproven = (unsigned)json_number_or(reply, "unproven", 0);
     state->knows_marks = json_object_get(reply, "has_place") != NULL;
     state->has_place = json_flag(reply, "has_place");
+    state->is_copy = json_flag(reply, "copy");
     state->is_first = json_flag(reply, "is_first");
     state->candidates = (unsigned)json_number_or(reply, "candidates", 0);
 

@@ -28,6 +28,7 @@ struct host_frontend {
 struct socket_state {
     bool is_down; /* The front end does not run. */
     bool has_answered, has_timed_out, is_open, waits, was_refused;
+    bool is_copy;             /* The token belongs to another machine with this host's name. */
     bool has_unlent;          /* A connection of the device has no closer. */
     enum nbd_refusal refusal; /* That of the most recent client. */
     unsigned clients;

@@ -75,8 +75,11 @@ struct export_client {
     struct nbd_binding *binding; /* That of an attachment's socket, or NULL. */
     /* It is a block device that this host's device service connects again after a restart. */
     bool is_kept_device;
-    bool only_asks;  /* Its option is a question such as INFO, which no transmission follows. */
-    bool wants_name; /* It has requested NBD_INFO_NAME. */
+    /* The boot of the machine that has the socket or relays the requests, or 0 if it is unknown. */
+    uint32_t boot;
+    uint32_t standing; /* enum boot_standing, when the client has selected its export. */
+    bool only_asks;    /* Its option is a question such as INFO, which no transmission follows. */
+    bool wants_name;   /* It has requested NBD_INFO_NAME. */
     bool has_sent_write;
     bool has_left; /* It has ended the connection on purpose, so it will not repeat a request. */
     /* The directory sets these fields when it admits the client. */
@@ -87,6 +90,12 @@ struct export_client {
     /* Optional. The server calls it once, before it submits the client's first write. */
     void (*before_first_write)(struct export_client *client);
 };
+
+/* Returns the name in the certificate of the connection's other end, or "". */
+static inline const char *export_client_sender(const struct export_client *c)
+{
+    return c->peer ? c->peer->name : "";
+}
 
 /*
  * The result of a request whose effect is unknown. The server does not answer the request and

@@ -18,7 +18,7 @@ static const char *const frontends[] = {"fe1", "fe2", "fe3"};
 static struct {
     const char *name;
     struct sim_reactor *process;
-} machines[3];
+} machines[4];
 static struct sim_reactor *client_host; /* The machine of new clients. */
 static struct rig_client *clients;
 static struct command_reply reply;

@@ -88,7 +88,7 @@ static void on_fenced(void *user, struct volume *v)
     f->fenced++;
 }
 
-static bool allows_change(void *user, const struct group_command *command, struct why *why)
+static bool allows_change(void *user, struct group_command *command, struct why *why)
 {
     const struct rig_frontend *f = user;
     const struct label *from = &volume_membership(f->volume)->label,

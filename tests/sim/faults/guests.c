@@ -194,7 +194,9 @@ static bool suspend(struct faults *f, struct fault_rng *g, unsigned frontend)
     uint64_t ns = draw_outage(f, g);
     if (!h)
         return faults_pause(f, f->run->cluster->n_nodes + frontend, ns);
-    fault_say(f, "%s %s for %.3f s", h->name, client_host_disturb(h, g, ns), (double)ns / 1e9);
+    bool runs = h->process && !h->is_suspended;
+    const char *what = client_host_disturb(h, runs && fault_chance(g, 4), ns);
+    fault_say(f, "%s %s for %.3f s", h->name, what, (double)ns / 1e9);
     return true;
 }
 

@@ -13,6 +13,7 @@
 #include <stdio.h>
 
 #include "base/proto/nbd.h"
+#include "base/proto/permit.h"
 #include "base/util/must.h"
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/client_host.h"
@@ -239,10 +240,16 @@ static void connect_to(struct client *c, struct user_volume *v, uint64_t token)
         sprintf(c->export_name + strlen(c->export_name), "+token=%016" PRIx64, token);
     if (c->host < CLIENT_HOSTS && fault_chance(&c->rng, 4))
         use_attachment_socket(c, v, token);
+
+    /* One of the racing machines may still have the lock, which keeps this token from writing. */
+    bool only_reads = label_is(&v->group->membership.label, IS_LOCKED);
+    strcat(c->export_name, only_reads ? "+ro" : "");
+
     c->volume = v;
     c->admission.token = token;
     nbd_client_connect(&c->nbd, &(struct nbd_client_options){.address = c->address,
-                                                             .export_name = c->export_name});
+                                                             .export_name = c->export_name,
+                                                             .read_only = only_reads});
 }
 
 static bool has_group(const struct group *lead, uint64_t id)

@@ -289,6 +289,11 @@ void family_check_end(struct managed *s);
 void writers_play(struct managed *s);
 void writers_check_end(struct managed *s);
 
+/* ---- copies.c ---- */
+
+/* A machine and its copy race for a new volume of a healthy cluster. It must be the last step. */
+void copies_play(struct managed *s);
+
 /* ---- hypervisors.c ---- */
 
 /* Hosts attach a new volume of a healthy cluster, and are fenced. It must be the last step. */

@@ -354,6 +354,7 @@ static void finish(struct managed *s)
         keepalive(s); /* The connections of a dead standby would still count for the lock. */
         managed_wait(s, NULL, NS_PER_S);
         writers_check_end(s);
+        copies_play(s);
     } else if (s->has_lasting_faults && !s->cluster->broken) {
         lasting_play(s);
         verify_volumes(s);

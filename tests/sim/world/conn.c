@@ -276,6 +276,16 @@ struct conn_delivery sim_net_delivery(const struct conn *c)
                                   p->unsent_bytes > 0 ? bytes_per_s : 0};
 }
 
+/* The peer's kernel answers even while its process is suspended. */
+uint64_t sim_net_probe(struct conn *c)
+{
+    struct sim_sock *s = sock_of(c);
+    bool has_peer = s->wire && s->wire->end[1 - s->side];
+    if (has_peer && (s->wire->is_unix || !(pipe_in(s)->link->down || pipe_out(s)->link->down)))
+        s->answered_ns = io_now(c->reactor);
+    return max_u64(s->answered_ns, c->received_ns);
+}
+
 bool sim_net_has_ended(const struct conn *c)
 {
     const struct sim_sock *s = sock_of(c);

@@ -170,6 +170,7 @@ void sim_net_send(struct conn *c, const struct segment *segs, unsigned n);
 void sim_net_recv_into(struct conn *c, void *ptr, size_t len);
 void sim_net_recv_pause(struct conn *c, bool on);
 struct conn_delivery sim_net_delivery(const struct conn *c);
+uint64_t sim_net_probe(struct conn *c);
 size_t sim_net_unsent(const struct conn *c);
 bool sim_net_has_ended(const struct conn *c);
 void sim_net_set_low_water(struct conn *c, size_t bytes);

@@ -22,6 +22,11 @@ static uint64_t next_retry(uint64_t *retry_ns)
     return now;
 }
 
+void sim_set_identities(struct sim_world *w, sim_identify_fn *identify)
+{
+    w->net->identify = identify;
+}
+
 /* ---- links ---- */
 
 static struct sim_link *link_get(struct sim_world *w, struct sim_host *from, struct sim_host *to)
@@ -549,6 +554,8 @@ static void syn_arrives(struct sim_event *e)
     if (w->is_local)
         sim_shared_open(w);
     snprintf(s->c.peer, sizeof s->c.peer, "%s:%u", w->host[0]->name, w->id);
+    if (world->net->identify)
+        s->c.identity = world->net->identify(w->host[0]->name, w->address);
     list_push_back(&listener->backlog, &s->backlog_node);
     listener->n_backlog++;
     sim_ready_add(listener->reactor, &listener->ready);

@@ -78,6 +78,7 @@ struct sim_sock {
     struct sim_wire *wire; /* NULL after this end has closed. */
     unsigned side;
     uint32_t id;
+    uint64_t answered_ns; /* When sim_net_probe() last found the peer. */
     bool outgoing;
     bool established; /* bytes may flow */
     bool told;        /* on_open or on_accept was called */
@@ -128,6 +129,7 @@ struct sim_net {
     struct list wires, listeners, places;
     struct sim_link unix_link; /* It carries all unix sockets, and has no faults. */
     uint32_t n_wires, n_socks, next_port;
+    sim_identify_fn *identify; /* May be NULL. */
     uint64_t n_handshakes;
 };
 

@@ -356,6 +356,7 @@ static const struct io_vtable sim_vtable = {
     .conn_recv_into = sim_net_recv_into,
     .conn_recv_pause = sim_net_recv_pause,
     .conn_delivery = sim_net_delivery,
+    .conn_probe = sim_net_probe,
     .conn_unsent = sim_net_unsent,
     .conn_has_ended = sim_net_has_ended,
     .conn_set_low_water = sim_net_set_low_water,

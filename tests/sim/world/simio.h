@@ -365,6 +365,10 @@ struct sim_link {
     uint64_t carried_bytes; /* so far */
     uint64_t busy_until_ns; /* Private. */
 };
+/* From now on, an accepted connection has the identity that this function returns for the host that
+ * has opened it and the listener's address. That stands for TLS with a certificate. */
+typedef const struct tls_identity *sim_identify_fn(const char *from, const char *address);
+void sim_set_identities(struct sim_world *w, sim_identify_fn *identify);
 struct sim_link *sim_link(struct sim_world *w, const char *from, const char *to);
 void sim_cut(struct sim_world *w, const char *a, const char *b); /* both directions */
 void sim_cut_one_way(struct sim_world *w, const char *from, const char *to);

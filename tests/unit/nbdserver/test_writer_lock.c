@@ -253,19 +253,6 @@ TEST(a_writer_that_leaves_the_list_of_clients_is_barred)
 
 /* ---- several writers ---- */
 
-TEST(attachments_with_shared_ignore_the_lock)
-{
-    char export[64];
-    struct nbd_client *plain = write_from(A, "fe1", "db");
-    json_t *reply = ask("POST /v1/volumes/%" PRIu64 "/attachment {'host':'h2','shared':true}", db);
-    snprintf(export, sizeof export, "db+token=%s", json_text(reply, "token"));
-    struct nbd_client *attached = write_from(B, "fe2", export);
-    fill(plain, 0, BLOCK_SIZE, 2);
-
-    ask("DELETE /v1/volumes/%" PRIu64 "/attachment?force", db);
-    fill(attached, 0, BLOCK_SIZE, 3);
-}
-
 TEST(multi_writer_turns_the_lock_off_for_a_migration)
 {
     struct nbd_client *source = write_from(A, "fe1", "db+single");

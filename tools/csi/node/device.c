@@ -182,7 +182,7 @@ static bool was_denied(const struct devices *d, const struct attachment *a)
     enum nbd_refusal code = attachment_refusal(&frontend, a);
     if (frontend.short_fd >= 0)
         close(frontend.short_fd);
-    return code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NOT_LISTED;
+    return nbd_refusal_ends_attachment(code) || code == NBD_REFUSAL_NOT_LISTED;
 }
 
 enum device_result device_attach(struct devices *d, struct attachment *a, struct why *why)

@@ -126,7 +126,7 @@ int attach_list_collect(const struct cluster_handle *c, const struct host_fronte
     for (size_t i = 0; i < n; i++) {
         socket = (struct socket_state){0};
         bool has_failed = !is_answering || attachment_sync(f, &all[i], &socket, &problem) < 0;
-        bool is_fenced = socket.refusal == NBD_REFUSAL_STALE_TOKEN;
+        bool is_fenced = nbd_refusal_ends_attachment(socket.refusal) || socket.is_copy;
         is_answering = socket.has_answered;
 
         /* A fence disconnects the clients. Without a client, only a handshake reveals it. */

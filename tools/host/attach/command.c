@@ -41,7 +41,7 @@
 struct attach_arguments {
     struct cluster_option cluster;
     bool shared, guest, force, foreground, socket, list, json, format, has_owner, has_fail_after;
-    const char *volume, *key_file, *beside;
+    const char *volume, *key_file, *beside, *migrate_to;
     const char *tag; /* "" without the option. */
     uid_t owner;
     uint32_t index, fail_after_s;
@@ -67,7 +67,8 @@ static void check_arguments(struct attach_arguments *a)
         options_fail("--key-file needs a device; with --socket, give the key to qemu");
 
     bool has_attach_option = a->key_file || a->socket || a->shared || a->force || a->guest ||
-                             a->beside || a->foreground || a->has_fail_after || a->tag[0];
+                             a->beside || a->migrate_to || a->foreground || a->has_fail_after ||
+                             a->tag[0];
     if (a->list && (a->volume || has_attach_option))
         options_fail("--list takes no volume, and none of the options for attaching");
     if (a->list)
@@ -87,6 +88,14 @@ static void check_arguments(struct attach_arguments *a)
         options_fail("--beside is a step of a migration, so it takes no snapshot, and none "
                      "of --force, --foreground and --format");
 
+    if (a->migrate_to && (a->beside || a->shared || a->force || a->foreground || a->format))
+        options_fail("--migrate-to is a step of a migration, so it takes none of --beside, "
+                     "--shared, --force, --foreground and --format");
+
+    const char *other = a->beside ? a->beside : a->migrate_to;
+    if (other && !attachment_machine_is_valid(other))
+        options_fail("'%s' is no name of a host or a client; " NAME_RULE, other);
+
     a->shared |= strchr(a->volume, '@') != NULL;
     if (a->format && a->shared)
         options_fail(
@@ -105,8 +114,13 @@ static void parse_command_line(struct attach_arguments *a, int argc, char **argv
          "Take the volume from the host or the clients that use it. They get I/O errors",
          .flag = &a->force},
         {"beside", "HOST",
-         "Attach the volume in addition to HOST, for a live migration. All other hosts are fenced",
-         .valid_name = &a->beside},
+         "Attach the volume in addition to HOST, for a live migration from there. HOST may also be "
+         "a connected client that has not joined. All other machines are fenced",
+         .text = &a->beside},
+        {"migrate-to", "CLIENT",
+         "Let CLIENT, which has not joined the cluster, write to the attached volume too, for a "
+         "live migration from this host",
+         .text = &a->migrate_to},
         {"guest", NULL,
          "The device is a disk of a virtual machine. Keep this host from using the partitions, LVM "
          "and RAID inside it, and let its writes wait while the cluster is full",
@@ -281,7 +295,8 @@ static int check_existing(const struct attach_command *c, struct why *why)
     const struct attachment *a = &c->attachment;
 
     /* qbd-csi runs this command with the name that it has put into the file. */
-    if (a->staged_at[0] && (args->force || args->beside || strcmp(args->volume, a->volume) != 0))
+    if (a->staged_at[0] &&
+        (args->force || args->beside || args->migrate_to || strcmp(args->volume, a->volume) != 0))
         return why_set(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
                        args->volume);
     if (args->socket != (a->index == ATTACHMENT_NO_DEVICE))
@@ -512,15 +527,29 @@ static int fence_others(struct attach_command *c, struct why *why)
     return 0;
 }
 
-/* Refuses a volume that a second host has too. After an interrupted migration both hosts have a
- * token, and either of them may run the guest. */
+/* The guest of a fenced host must not escape from the fence by migrating (H5). */
+static int admit_target(struct attach_command *c, bool has_record, struct why *why)
+{
+    const struct attach_arguments *args = &c->arguments;
+    if (!args->migrate_to)
+        return 0;
+
+    if (!has_record || !c->is_confirmed || c->attachment.shared)
+        return why_set(
+            why, "--migrate-to needs a working exclusive attachment of %s on this host; see %s",
+            args->volume, cluster_command(&c->cluster, "qbd attach --list").s);
+    return attachment_admit_target(&c->cluster, &c->attachment, args->migrate_to, why);
+}
+
+/* Refuses a volume that a second machine has too. After an interrupted migration both can write,
+ * and either of them may run the guest. */
 static int check_alone(struct attach_command *c, struct why *why)
 {
     const struct attach_arguments *args = &c->arguments;
     const struct attachment *a = &c->attachment;
     char other[NAME_MAX_BYTES];
 
-    bool expects_other_host = args->shared || args->force || args->beside;
+    bool expects_other_host = args->shared || args->force || args->beside || args->migrate_to;
     bool is_in_use_here = c->had_device || a->staged_at[0];
     if (expects_other_host || is_in_use_here)
         return 0;
@@ -551,6 +580,8 @@ static int obtain_attachment(struct attach_command *c, struct why *why)
     if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
         return -1;
     if (check_alone(c, why) < 0 || (found && fence_others(c, why) < 0))
+        return -1;
+    if (admit_target(c, found, why) < 0)
         return -1;
 
     TEXT_SET(a->tag, args->tag);
@@ -798,7 +829,7 @@ static bool has_lost_attachment(const struct attach_command *c)
 {
     return device_was_interrupted() ||
            (c->attachment.socket[0] &&
-            attachment_refusal(&c->frontend, &c->attachment) == NBD_REFUSAL_STALE_TOKEN);
+            nbd_refusal_ends_attachment(attachment_refusal(&c->frontend, &c->attachment)));
 }
 
 /* A failed command releases the attachment that it has acquired, so that other hosts can attach the

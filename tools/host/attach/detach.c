@@ -52,8 +52,10 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
          "are lost, and programs that use the device get errors. If another host has attached the "
          "volume, end its attachment. If a client has the writer's lock, end that lock",
          .flag = &a->force},
-        {"host", "HOST", "End only the attachment of HOST. For another host, this needs --force",
-         .valid_name = &a->host},
+        {"host", "HOST",
+         "End only the attachment of HOST. For another host, this needs --force. "
+         "HOST may also be the name or address of a client that has not joined",
+         .text = &a->host},
         {"attachment", "ID",
          "With --host and --force, end the attachment only if it has this attachment_id",
          .valid_name = &a->attachment_id},
@@ -88,6 +90,8 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
 
     if (a->host && (a->is_path || !a->volume || !parse_is_valid_name(a->volume)))
         options_fail("--host needs the name of a volume");
+    if (a->host && !attachment_machine_is_valid(a->host))
+        options_fail("--host: '%s' is no name of a host or a client; " NAME_RULE, a->host);
     if (a->attachment_id && !(a->host && a->force))
         options_fail("--attachment needs --host and --force");
 }

@@ -97,7 +97,7 @@ int worker_open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     /* A host that is no longer admitted is refused before it can show its token. Its waiting writes
      * must not arrive when it is admitted again. A new device has none, and may wait. */
     bool is_fenced_by_list = w->dir >= 0 || w->attachment->staged_at[0];
-    bool is_final = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
+    bool is_final = nbd_refusal_ends_attachment(code) || code == NBD_REFUSAL_NO_SNAPSHOT ||
                     code == NBD_REFUSAL_REMOVED;
     bool is_volume_gone = w->missing_ms && clock_now_ms() - w->missing_ms >= DEVICE_MISSING_MS;
     w->is_fenced =
