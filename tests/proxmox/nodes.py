@@ -28,7 +28,9 @@ class GuestNode(Node):
 
     def boot(self, verb="start"):
         self.vm.sh(f"rm -rf {self.run_dir}; mkdir -p {self.run_dir}/qemu-server")
-        script = "mount -t tmpfs qbd /dev/qbd && echo $$ && exec sleep 1000000"
+        random, boot_id = "/proc/sys/kernel/random", f"{self.run_dir}/boot_id"
+        script = f"cat {random}/uuid >{boot_id} && mount --bind {boot_id} {random}/boot_id && "
+        script += "mount -t tmpfs qbd /dev/qbd && echo $$ && exec sleep 1000000"
         self.pid = int(self.talk(f"unshare -m sh -c '{script}'", enters=False).readline())
         self.enter = f"env QBD_ROOT=/{self.name} nsenter -m -t {self.pid} -- "
         ssh = f"{self.config_dir}/nodes/{self.name}/qbd"

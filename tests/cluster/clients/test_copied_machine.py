@@ -3,30 +3,11 @@
 """A copy of a client host, or of a certificate, cannot write beside its original. A reboot and a
 new address need no operator."""
 import shutil
-import uuid
 from pathlib import Path
 
 from guests import Guest
 from hosts import Host, enter_network, ip, make_host, make_switch, refused
 from qbdtest import main, require, run, say, wait_until
-
-
-class Machine(Host):
-    """Each boot has its own boot id."""
-
-    def boot(self, t):
-        boot_id = Path(t.path(str(uuid.uuid4())))
-        boot_id.write_text(f"{boot_id.name}\n")
-        script = f"mount --bind {boot_id} /proc/sys/kernel/random/boot_id"
-        self.prefix = [
-            *self.prefix[:2],
-            "unshare",
-            "-m",
-            "sh",
-            "-c",
-            script + ' && exec "$@"',
-            "sh",
-        ]
 
 
 def write(uri, check=True):
@@ -41,13 +22,13 @@ def conflict(desk, subject):
 
 def copy_host(t, original, number):
     """Returns a machine that boots from a copy of the original's files."""
-    copy = make_host(t, number, Machine).shorten_sockets()
+    copy = make_host(t, number).shorten_sockets()
     shutil.copytree(
         original.dir, copy.dir, ignore=shutil.ignore_patterns("run"), dirs_exist_ok=True
     )
     for config in Path(copy.dir).glob("nodes/*/node.json"):
         config.write_text(config.read_text().replace(original.dir, copy.dir))
-    copy.boot(t)
+    copy.change_boot_id()
     copy.qbd("cluster", "start")
     return copy
 
@@ -81,7 +62,7 @@ def the_earlier_boot_stays_out(t, desk, app, copy):
     say("its next boot needs no manager")
     desk.kill("*-manager")
     app.qbd("cluster", "stop")
-    app.boot(t)
+    app.change_boot_id()
     app.qbd("cluster", "start")
     write(uri)
     desk.qbd("cluster", "start")
@@ -116,8 +97,8 @@ def scenario(t):
     a.init(clients="")
     b.join(a.token(), b.disk())
 
-    app = make_host(t, 5, Machine).shorten_sockets()
-    app.boot(t)
+    app = make_host(t, 5).shorten_sockets()
+    app.change_boot_id()
     app.qbd("cluster", "join", a.token("--role", "client"), "--no-systemd", "--name", app.name)
     a.qbd("volume", "create", "db", "16M", "--replicas", "1", "--clients", app.name)
 

@@ -52,7 +52,7 @@ def own_connections_do_not_count(t, a):
 
 def a_relayed_writer_counts_for_the_holder(a, b, c):
     """The first client makes b the holder. It uses a socket, so it is not remote itself."""
-    a.qbd("volume", "create", "relayed", "4M")
+    a.qbd("volume", "create", "relayed", "4M", "--multi-writer")
     wait_until("no holder", lambda: not a.json("volume", "show", "relayed")["holder"], 60, 0.2)
     local = connect(b.attach_socket("relayed", "--shared"))
     remote = connect(c.uri("relayed"))

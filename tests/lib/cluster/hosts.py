@@ -13,6 +13,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import uuid
 
 from qbdtest import BIN, QBD, SCALE, SKIPPED, Installation, exchange, require, run, say, wait_until
 
@@ -42,7 +43,18 @@ class Host(Installation):
         self.name, self.dir, self.prefix = name, t.path(name), prefix
         self.address = address or loopback_address()
         self.sockets = None
+        self.test, self.network = t, prefix
         t.clusters.append(self)
+
+    def change_boot_id(self):
+        """Later commands run in a new boot. Returns the command that gives a namespace its id."""
+        boot_id = str(uuid.uuid4())
+        with open(self.test.path(boot_id), "w") as f:
+            f.write(f"{boot_id}\n")
+        bind = f"mount --bind {f.name} /proc/sys/kernel/random/boot_id"
+        script = f'{bind} && exec "$@"'
+        self.prefix = [*self.network, "unshare", "--mount", "sh", "-c", script, "sh"]
+        return bind
 
     def shorten_sockets(self):
         """Call it before the host joins. The test's directory may be too long for --socket."""

@@ -30,11 +30,14 @@ DIRECTORIES = "/var/lib/pacemaker/{,cib,cores,pengine,blackbox} /var/log/{pacema
 
 
 class ServiceHost(Host):
+    bind_boot_id = ""
+
     def start_pacemaker(self):
         n = self.node_of_pacemaker
         n.boot()
         n.sh(
             f"""{MOUNTS}
+            {self.bind_boot_id}
             mount --bind {n.dir}/pacemaker /var/lib/pacemaker
             mount --bind --mkdir {n.dir} /var/log/pacemaker
             install -d -o hacluster -g haclient {DIRECTORIES}"""
@@ -58,6 +61,7 @@ class ServiceHost(Host):
 
     def boot(self):
         wait_until("the daemons have ended", lambda: not any(self.pids()))
+        self.bind_boot_id = self.change_boot_id()
         self.qbd("cluster", "start")
         self.start_pacemaker()
 

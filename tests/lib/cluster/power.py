@@ -14,7 +14,6 @@ import shutil
 import signal
 import sys
 import tempfile
-import uuid
 
 import nbd
 from hardware import Drive
@@ -89,13 +88,6 @@ class PoweredHost(Host):
         self.system, self.data = system, data
         self.dir = f"{system.path}/qbd"
         self.change_boot_id()
-
-    def change_boot_id(self):
-        """qbd has the id of the boot in its pid files and locks. The client keeps its own id."""
-        with tempfile.NamedTemporaryFile("w", delete=False) as f:
-            f.write(f"{uuid.uuid4()}\n")
-        script = f'mount --bind {f.name} /proc/sys/kernel/random/boot_id && exec "$@"'
-        self.prefix = ["unshare", "--mount", "sh", "-c", script, "sh"]
 
     def boot(self):
         self.change_boot_id()
