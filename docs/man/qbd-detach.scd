@@ -11,7 +11,8 @@ volume. If another volume has taken the listed name, *--force* needs the path. A
 attachment of another host.
 
 If a client without an attachment has the writer's lock, *--force* ends that lock. The client
-cannot write again until *qbd volume allow* names it.
+cannot write again until *qbd volume allow* names it. After a live migration between a host and such
+a client, *--host* without *--force* ends the lock of the client once it has disconnected.
 
 With *--attachment*, the command fails if the host has attached the volume again since you read the
 _attachment_id_ from *qbd volume show --json*. It only ends the token, even on that host itself.

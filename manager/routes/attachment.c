@@ -362,6 +362,31 @@ static void fence_writer(struct attachment *a, struct label *l)
         writer_lock_bar(l, &a->fenced);
 }
 
+/* H6: the end of a migration takes the lock from the client that does not run the guest. That needs
+ * no bar, because the holder refuses while the client is connected. */
+static int dismiss_client(struct change *c, struct membership *m)
+{
+    struct attachment *a = c->user;
+    const struct label before = m->label;
+    const char *client = json_text(a->op.rq->query, "client");
+
+    bool may_ask = a->op.rq->role >= API_CSI || label_find_attachment(&before, a->host, NULL);
+    if (!before.attached_to[0] || !may_ask)
+        return change_refuse(c, -EPERM, "it is not attached exclusively to %s; " SEE_VOLUME,
+                             may_ask ? "a host" : a->host, before.name);
+    if (!label_is(&before, IS_LOCKED))
+        return finish_edit(a, &before, &m->label);
+
+    if (label_writer_lock(&before).writer.id != writer_of_text(client).id)
+        return change_refuse(c, -EPERM, "%s has the writer's lock, and not %s; " SEE_VOLUME,
+                             principal_locked_writer(a->op.manager->book, &before).s, client,
+                             before.name);
+
+    TEXT_SET(a->subject, client);
+    writer_lock_break(&m->label);
+    return finish_edit(a, &before, &m->label);
+}
+
 static int detach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
@@ -510,10 +535,17 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
     a->op.change.flags = force ? COMMAND_FORCE : 0;
 
     if (!may_act_for(rq, a->host, force)) {
+        /* The fence of all machines would also stop the guest of a migration. */
+        struct why remedy;
+        if (json_object_get(rq->query, "only") && writer_of_text(a->host).id != 0)
+            why_set(&remedy, DO_FENCE_HOST, managed_name(v), a->host, v->id);
+        else
+            why_set(&remedy, DO_FENCE_ALL, managed_name(v), v->id);
+
         operation_fail(&a->op, 403, "forbidden",
-                       "a client host may act only for itself, and without force; " DO_FENCE_ALL
-                       " on a host with disks",
-                       managed_name(v), v->id);
+                       "a client host may act only for itself, and without force; %s on a host "
+                       "with disks",
+                       remedy.text);
         return NULL;
     }
 
@@ -573,9 +605,17 @@ void route_detach(struct api_request *rq)
         return;
     }
 
-    struct attachment *a = start(rq, "detach", host, request_has_flag(rq, "force"));
-    if (!a || (is_only && !check_machine_name(rq, host)))
+    const char *client = json_string_value(json_object_get(rq->query, "client"));
+    bool force = request_has_flag(rq, "force");
+    if (client && (force || *host || json_object_get(rq->query, "token"))) {
+        api_fail(rq, 400, "invalid", "client takes none of host, only, token and force");
+        return;
+    }
+
+    struct attachment *a = start(rq, "detach", host, force);
+    if (!a || (is_only && !check_machine_name(rq, host)) ||
+        (client && !check_machine_name(rq, client)))
         return;
     a->is_only = is_only;
-    operation_change(&a->op, detach, reply);
+    operation_change(&a->op, client ? dismiss_client : detach, reply);
 }

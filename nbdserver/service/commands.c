@@ -197,7 +197,7 @@ bool commands_allow_change(void *served_volume, struct group_command *command, s
         return false;
     }
 
-    if (!lock_changes_check(sv, &command->membership.label, why))
+    if (!lock_changes_check(sv, command, why))
         return false;
 
     /* C1: a writer that connects again by name would reach the next volume that gets this name. */

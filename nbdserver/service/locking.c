@@ -25,6 +25,12 @@ static bool has_level(const struct served_volume *sv)
            book_settings(sv->service->options.book).level >= WRITER_LOCK_LEVEL;
 }
 
+static bool remembers_writer(const struct label *label)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    return writer_lock_is_held(&lock) && !writer_lock_applies(label);
+}
+
 /* ---- who a writer is ---- */
 
 /* Finds the front end that the client has connected to. */
@@ -345,6 +351,9 @@ void locking_enter(struct admission *a)
     /* B2: an idle client must have been probed by the time that another machine asks. */
     if (a->is_claimant)
         nbd_client_probe(a->client);
+
+    if (a->is_claimant && a->volume->relay.own && remembers_writer(served_label(a->volume)))
+        volume_review_lock(a->volume->volume);
 }
 
 /* ---- taking and releasing ---- */
@@ -355,17 +364,17 @@ void locking_leave(struct admission *a)
     struct served_volume *sv = a->volume;
     const struct export_client *c = a->client;
     bool counts = sv->relay.own && locking_is_contender(sv, a);
-    bool is_owner = counts && writer_lock_is_held_by(served_label(sv), &c->claim);
     bool has_written = c->has_sent_write || a->was_given_lock;
     a->is_claimant = a->was_given_lock = false;
     if (!counts)
         return;
 
-    /* L9: only the remembered writer matters. It has moved away if another machine remains. */
     if (!writer_lock_applies(served_label(sv))) {
-        if (!is_owner)
-            return;
-        has_written |= locking_find_machines(sv).first != NULL;
+        if (c->has_left && remembers_writer(served_label(sv))) {
+            sv->farewell = (struct farewell){c->claim, has_written};
+            volume_review_lock(sv->volume);
+        }
+        return;
     }
 
     /* A reboot leaves connections behind, which end late and by a reset. They have been silent
@@ -384,8 +393,9 @@ void locking_leave(struct admission *a)
 
 bool locking_is_releasing(const struct served_volume *sv)
 {
-    struct writer_lock lock = label_writer_lock(served_label(sv));
-    return writer_lock_is_held(&lock) && lock.writer.id == sv->departure.writer_id &&
+    const struct label *label = served_label(sv);
+    return label_is(label, IS_LOCKED) &&
+           label_writer_lock(label).writer.id == sv->departure.writer_id &&
            !locking_has_connection(sv);
 }
 
@@ -416,16 +426,69 @@ static bool edit_held_lock(struct served_volume *sv, struct label *next)
     if (!locking_is_releasing(sv) || volume_export(sv->volume)->n_disowned > 0)
         return false;
 
-    /* L9: the target of a migration is remembered in place of its source. */
-    struct writing_machines remaining = locking_find_machines(sv);
-    if (!writer_lock_applies(next) && remaining.first && !remaining.second) {
-        MARK("lock: the target of a migration is remembered");
-        locking_take(sv, next, &remaining.first->claim);
-        sv->departure = (struct departure){0};
-    } else {
-        MARK("lock: released");
-        writer_lock_release(next);
+    MARK("lock: released");
+    writer_lock_release(next);
+    return true;
+}
+
+/* L9: returns true if the label does not show yet that the guest may be on another machine. */
+static bool has_unrecorded_doubt(const struct served_volume *sv)
+{
+    const struct label *label = served_label(sv);
+    if (!remembers_writer(label) || label_machines(label)->lock_place == 0)
+        return false;
+
+    struct writing_machines m = locking_find_machines(sv);
+    return m.second || (m.first && !writer_lock_is_held_by(label, &m.first->claim));
+}
+
+static bool is_still_connected(const struct served_volume *sv, const struct writer_claim *claim)
+{
+    list_for_each(l, &sv->admissions) {
+        const struct writer_claim *other = &admission_at(l)->client->claim;
+        if (is_active_contender(sv, admission_at(l)) && other->place == claim->place &&
+            writer_equal(&other->writer, &claim->writer))
+            return true;
     }
+    return false;
+}
+
+/* L9: the machine that remains after a migration is remembered, and the doubt ends. */
+static bool follow_farewell(struct served_volume *sv, struct label *next)
+{
+    struct farewell farewell = sv->farewell;
+    sv->farewell = (struct farewell){0};
+    if (farewell.claim.writer.id == 0 || is_still_connected(sv, &farewell.claim))
+        return false;
+
+    struct writing_machines remaining = locking_find_machines(sv);
+    bool was_remembered = writer_lock_is_held_by(next, &farewell.claim);
+    bool is_certain = label_machines(next)->lock_place != 0;
+
+    if (remaining.first && !remaining.second) {
+        bool stays = writer_lock_is_held_by(next, &remaining.first->claim);
+        if (stays ? is_certain : !was_remembered)
+            return false;
+        MARK_IF(!stays, "lock: the target of a migration is remembered");
+        locking_take(sv, next, &remaining.first->claim);
+        return true;
+    }
+
+    /* Several machines remain of a cluster file system, and none of a guest that has shut down. */
+    bool is_over = remaining.second || (is_certain && farewell.has_written);
+    if (was_remembered && is_over)
+        writer_lock_release(next);
+    return was_remembered && is_over;
+}
+
+static bool edit_remembered_writer(struct served_volume *sv, struct label *next)
+{
+    if (follow_farewell(sv, next))
+        return true;
+    if (!has_unrecorded_doubt(sv))
+        return false;
+
+    writer_lock_record_place(next, 0);
     return true;
 }
 
@@ -469,6 +532,8 @@ bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct
     struct writer_lock lock = label_writer_lock(next);
     if (!has_level(sv))
         return false;
+    if (!remembers_writer(next))
+        sv->farewell = (struct farewell){0};
 
     if (waiter && writer_lock_needs_bar(next, waiter)) {
         MARK("lock: a writer that connects again is barred");
@@ -481,6 +546,8 @@ bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct
 
     if (machines_edit(sv, next))
         return true;
+    if (remembers_writer(next))
+        return edit_remembered_writer(sv, next);
     if (writer_lock_is_held(&lock))
         return edit_held_lock(sv, next);
     return writer_lock_applies(next) && edit_free_lock(sv, waiter, next);
@@ -488,7 +555,9 @@ bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct
 
 void locking_review(struct served_volume *sv)
 {
-    bool has_work = locking_is_releasing(sv) || needs_multi_writer(sv) || find_unlocked_writer(sv);
+    bool has_work = locking_is_releasing(sv) || needs_multi_writer(sv) ||
+                    find_unlocked_writer(sv) || has_unrecorded_doubt(sv) ||
+                    sv->farewell.claim.writer.id != 0;
     if (has_work && has_level(sv) && sv->relay.own)
         volume_review_lock(sv->volume);
 }

@@ -60,9 +60,14 @@ static bool find_seat(const struct served_volume *sv, const struct export_client
     if (c->asked.has_token) {
         struct host_token t;
         bool can_write = writes_through_socket(c) && !(label->flags & LABEL_READ_ONLY);
-        if (!can_write || !names_boot(c) || !label_find_token(label, c->asked.token, &t))
+        bool is_of_old_host = c->asked.relay && c->boot == 0;
+        if (!can_write || !(names_boot(c) || is_of_old_host) ||
+            !label_find_token(label, c->asked.token, &t))
             return false;
-        *ret = (struct seat){true, t.index < LABEL_BOOTS_MAX, t.boot, c->boot, t};
+
+        /* A host of 0.5 neither takes a seat nor loses one. Only a live rival keeps it out. */
+        *ret = is_of_old_host ? (struct seat){.is_token = true, .token = t}
+                              : (struct seat){true, t.index < LABEL_BOOTS_MAX, t.boot, c->boot, t};
         return true;
     }
 
@@ -163,6 +168,10 @@ static bool is_rival(const struct served_volume *sv, const struct export_client 
     if (!writes_through_socket(other) || other->asked.token != c->asked.token)
         return false;
 
+    /* A host of 0.5 names no boot, and does not take part in B5. */
+    if (other->boot == 0 || c->boot == 0)
+        return other->boot != c->boot;
+
     /* A copy of a running machine has its boot id. */
     return other->boot == c->boot ? !have_same_address(sv, other, c) : seat->recorded != seat->own;
 }
@@ -238,6 +247,7 @@ static void note_conflict(struct served_volume *sv, const struct export_client *
              seat->is_token ? seat->token.host : access_element_of(&c->who).text);
     if (owner)
         conflict->owner = machines_address_of(sv, owner);
+    conflict->has_one_boot = seat->is_token && owner && owner->boot == c->boot;
 }
 
 /* Each rival has been silent, and must not continue when its network returns. The lock needs no
@@ -271,8 +281,14 @@ enum seat_verdict machines_seat(struct admission *a)
         note_conflict(sv, a->client, &seat);
     if ((verdict == SEAT_IS_OWN || verdict == SEAT_IS_FREE) && !a->client->only_asks)
         drop_rivals(sv, a->client, &seat);
-    if (verdict == SEAT_IS_OWN && !a->client->only_asks)
+    if (verdict == SEAT_IS_OWN && !a->client->only_asks && seat.own != 0)
         *seen_ns_of(sv, &seat) = now_ns(sv);
+
+    /* B5: the refused address may have been a new one of the same machine. */
+    struct machine_conflict *conflict = &sv->machines.conflict;
+    if (verdict == SEAT_IS_OWN && conflict->has_one_boot && conflict->token == seat.token.token &&
+        strcmp(conflict->refused.s, machines_address_of(sv, a->client).s) == 0)
+        *conflict = (struct machine_conflict){0};
 
     /* The silence would begin anew for a client that gives up early, if the volume closed. */
     if (verdict == SEAT_IS_IN_DOUBT)
@@ -419,7 +435,7 @@ static void review_client(struct served_volume *sv, const struct admission *a)
     bool is_second_machine = !seat.is_token && seat.recorded != 0 && c->has_sent_write &&
                              heard_ns > sv->machines.recorded_ns;
 
-    if (seat.recorded == seat.own) {
+    if (seat.recorded != 0 && seat.recorded == seat.own) {
         *seen_ns_of(sv, &seat) = max_u64(*seen_ns_of(sv, &seat), heard_ns);
     } else if (uses_unrecorded_seat(a, &seat)) {
         volume_review_lock(sv->volume);

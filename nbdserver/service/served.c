@@ -27,8 +27,20 @@
 struct nbd_waiters served_waiters(const struct served_volume *sv)
 {
     struct nbd_waiters waiters = {0};
-    list_for_each(n, &sv->admissions)
-        nbd_client_count(admission_client(n), &waiters);
+    struct nbd_waiters newcomers = {0};
+    bool has_seats = sv->relay.export.attached && machines_have_level(sv);
+
+    list_for_each(n, &sv->admissions) {
+        const struct export_client *c = admission_client(n);
+        bool may_await_seat = has_seats && !nbd_client_is_active(c) && !c->read_only;
+        nbd_client_count(c, may_await_seat ? &newcomers : &waiters);
+    }
+
+    /* B4: after a reboot, a handshake waits for the silence of the last boot. That is no stall. */
+    uint64_t overdue_ns = newcomers.oldest_ns + MACHINE_SILENCE_NS;
+    if (newcomers.oldest_ns != 0 && (waiters.oldest_ns == 0 || overdue_ns < waiters.oldest_ns))
+        waiters.oldest_ns = overdue_ns;
+    waiters.n_connected += newcomers.n_connected;
     return waiters;
 }
 
@@ -151,6 +163,7 @@ static void on_fenced(void *user, struct volume *v)
     relay_fenced(&sv->relay);
     sv->command_until_ns = 0;
     sv->departure = (struct departure){0}; /* The writer may return at another holder. */
+    sv->farewell = (struct farewell){0};
     sv->machines.checked_ns = 0;
     served_close_unused_soon(s);
 

@@ -33,6 +33,12 @@ struct departure {
     uint64_t joined_ns;
 };
 
+/* A machine that has ended a connection on purpose while the volume has multi-writer (L9). */
+struct farewell {
+    struct writer_claim claim; /* Its writer's id is 0 if there is none. */
+    bool has_written;
+};
+
 /* A machine that has not answered for this long loses its seat to another one that wants it. */
 #define MACHINE_SILENCE_NS (10 * NS_PER_S)
 /* The status names two machines for this long after the last refusal. */
@@ -49,6 +55,7 @@ struct machine_conflict {
     char credential[NAME_MAX_BYTES];
     struct machine_address owner; /* "" if that machine is not connected. */
     struct machine_address refused;
+    bool has_one_boot; /* Both have named the same boot. */
 };
 
 /* The holder's knowledge of the machines that have seats (machines.c). */
@@ -91,6 +98,7 @@ struct served_volume {
     uint64_t size_bytes;
     uint64_t n_tickets;
     struct departure departure;
+    struct farewell farewell;
     struct machine_watch machines;
     /* The requests in the last interval, its length, and the time at which it ended. */
     struct traffic traffic;
@@ -233,7 +241,8 @@ bool locking_edit(void *served_volume, const struct writer_claim *waiter, struct
 
 /* ---- nbdserver/service/lock_changes.c ---- */
 /* Completes the lock in the label of a command. Returns false with a refusal in `why`. */
-bool lock_changes_check(const struct served_volume *sv, struct label *to, struct why *why);
+bool lock_changes_check(const struct served_volume *sv, struct group_command *command,
+                        struct why *why);
 /* Call it when the volume's label has replaced `from`. */
 void lock_changes_follow(struct served_volume *sv, const struct label *from);
 

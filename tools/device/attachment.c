@@ -767,10 +767,14 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
                 "qbd: %s is detached here, and stays attached to the other machine named %s\n",
                 a->volume, c->host);
 
+    /* This machine has closed its socket, so a connection may be that of its original. */
     if (ends_token && !a->shared && end_token(c, a, &cause) < 0)
         return why_set(
-            why, "%s is detached here, but may still be exclusive to this host: %s. Run %s later",
-            a->volume, cause.text, cluster_command(c, "qbd detach %s", a->volume).s);
+            why, "%s is detached here, but may still be exclusive to this host: %s. %s %s later",
+            a->volume, cause.text,
+            strcmp(c->api.code, "in_use") == 0 ? "Unless this machine is a copy of that one, run"
+                                               : "Run",
+            cluster_command(c, "qbd detach %s", a->volume).s);
     if (ends_token && a->shared)
         end_shared_token(c, a);
 

@@ -6,7 +6,7 @@ import itertools
 
 from guests import Guest
 from hosts import enter_network, make_host, make_switch
-from qbdtest import main, require, say, wait_until
+from qbdtest import eventually, main, require, say
 
 PORTS = itertools.count(4000)
 
@@ -42,16 +42,13 @@ def begin(desk, volume, source, target, port):
     return target.start(volume, incoming=port)
 
 
-def end(desk, volume, stays, leaves, is_canceled):
+def end(desk, volume, stays, leaves):
     if not leaves.server:
         leaves.machine.qbd("detach", volume)
     elif stays.server:
-        off = ["volume", "set", volume, "multi-writer", "off"]
-        wait_until("one machine has left", lambda: desk.qbd(*off, check=False).returncode == 0)
-    elif is_canceled:
-        desk.qbd("detach", volume, "--host", leaves.name, "--force")
+        eventually(lambda: desk.qbd("volume", "set", volume, "multi-writer", "off"))
     else:
-        wait_until("the lock has ended", lambda: not desk.json("volume", "show", volume)["writer"])
+        eventually(lambda: stays.machine.qbd("detach", volume, "--host", leaves.name))
 
 
 def migrate(desk, source, target, is_idle, is_canceled):
@@ -72,7 +69,7 @@ def migrate(desk, source, target, is_idle, is_canceled):
         new.kill()
     else:
         old.quit()
-    end(desk, volume, stays, leaves, is_canceled)
+    end(desk, volume, stays, leaves)
 
     copy = leaves.start(volume)
     require(not copy or copy.refusal, "a second copy has the volume")

@@ -125,7 +125,7 @@ static const struct bad_field bad_fields[] = {
     BAD_TABLE(ROW_AT(2), pin_row, slot, 12),
     BAD(MSG_COMMAND, 0, group_command, table_change.verb, TABLE_UNPIN + 1),
     BAD(MSG_COMMAND, 0, group_command, table_change.verb, TABLE_DELETE), /* with a name */
-    BAD(MSG_COMMAND, 0, group_command, table_change.clone, 1),
+    BAD(MSG_COMMAND, 0, group_command, table_change.clone, UINT64_MAX),
     BAD(MSG_COMMAND, 0, group_command, table_change.name[0], '\n'),
     BAD_BYTE(MSG_CATCHUP_ENTRY, 5, sizeof(struct entry_format) + sizeof(struct membership),
              TABLE_KEEP), /* with an id */

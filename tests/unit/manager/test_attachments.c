@@ -181,7 +181,7 @@ TEST(an_unfinished_migration_is_named)
 {
     attach("'host':'h1'");
     attach("'host':'h2','beside':'h1'");
-    assert_true(has_note("two hosts can write to: 1, such as db"));
+    assert_true(has_note("two machines can write to: 1, such as db"));
     ask("DELETE /v1/volumes/%" PRIu64 "/attachment?host=h1", db);
     assert_false(has_note("two hosts"));
 }

@@ -198,6 +198,7 @@ TEST(clones_follow_their_own_hosts_and_their_base_stays)
                       i, db));
         ask("POST " DB "/attachment {'host':'h%u','shared':true}", clone[i], i + 1);
     }
+    ask("PATCH " DB " {'multi_writer':true}", clone[0]); /* For the client of expect_data(). */
     copy_model("db", "c0");
     expect_data("c0");
     pass_s(WAIT_S + MOVE_S);

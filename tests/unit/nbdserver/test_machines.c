@@ -253,6 +253,38 @@ TEST(a_host_without_a_boot_id_works_and_keeps_an_upgraded_copy_out)
     shut_down(copy);
 }
 
+TEST(a_recorded_boot_and_a_host_without_a_boot_id_keep_each_other_out)
+{
+    uint64_t token = attach("'host':'app'");
+    struct client_host *old = boot(A, 0, token), *new = boot(B, 2, token);
+    struct nbd_client *device = mount(new);
+    expect_copy(old);
+
+    leave(device);
+    pass_s(1);
+    device = mount(old);
+    expect_copy(new);
+    fill(device, 0, BLOCK_SIZE, 3);
+    shut_down(old);
+    shut_down(new);
+}
+
+TEST(the_wait_after_a_reboot_is_no_problem)
+{
+    uint64_t token = attach("'host':'app'");
+    struct client_host *h = boot(A, 1, token);
+    mount(h);
+    shut_down(h);
+    pass_s(30);
+
+    h = boot(A, 2, token);
+    struct nbd_client *device = dial(h->address, "+device");
+    for (unsigned i = 0; i < 4; i++)
+        assert_false(status_says("requests_wait"));
+    assert_true(is_admitted(device));
+    shut_down(h);
+}
+
 TEST(the_boots_follow_their_hosts_when_another_one_detaches)
 {
     uint64_t first = attach("'host':'one','shared':true"),
@@ -488,6 +520,67 @@ TEST(a_guest_that_is_between_two_connections_keeps_the_volume)
         expect_writer(is_canceled ? A : B);
         leave(write_from(is_canceled ? A : B, "fe3", "db+single"));
     }
+}
+
+TEST(the_lock_is_not_given_to_a_machine_that_the_guest_may_have_left)
+{
+    for (unsigned source_leaves = 0; source_leaves < 2; source_leaves++) {
+        struct nbd_client *source = write_from(A, "fe1", "db+single");
+        change("'multi_writer':true");
+        struct nbd_client *target = enter_from(B, "fe2", "db+single");
+        pass_s(1);
+        hang_up(target);
+        pass_s(1);
+        (source_leaves ? leave : hang_up)(source);
+        pass_s(20);
+
+        expect_error("PATCH", " {'multi_writer':false}", "may be between two connections");
+        target = enter_from(B, "fe3", "db+single");
+        change("'multi_writer':false");
+        expect_writer(B);
+        leave(target);
+        expect_writer("");
+    }
+}
+
+TEST(a_guest_returns_to_the_client_that_it_came_from)
+{
+    change("'clients':['plain:192.0.2.0/24','plain:127.0.0.0/8']");
+    struct nbd_client *source = write_from(A, "fe1", "db+single");
+    write_with(attach("'host':'h2','beside':'" A "'"), "fe2");
+    leave(source);
+    expect_writer("");
+
+    attach("'host':'h2','migrate_to':'" A "'");
+    expect_writer(A);
+    write_from(A, "fe1", "db+single");
+}
+
+TEST(a_host_dismisses_a_client_that_has_disconnected)
+{
+    change("'clients':['plain:192.0.2.0/24','plain:127.0.0.0/8']");
+    struct nbd_client *source = write_from(A, "fe1", "db+single");
+    expect_error("DELETE", "/attachment?client=" A, "not attached exclusively");
+    struct nbd_client *target = write_with(attach("'host':'h2','beside':'" A "'"), "fe2");
+    expect_error("DELETE", "/attachment?client=" A, "is open for writing by " A);
+    expect_error("DELETE", "/attachment?client=" B, "has the writer's lock, and not " B);
+
+    hang_up(source);
+    expect_writer(A);
+    detach("client=" A);
+    expect_refusal("fe1", "db+single", NBD_REP_ERR_POLICY, "attached exclusively to h2");
+    fill(target, 0, BLOCK_SIZE, 3);
+    assert_int_equal(json_number_or(show(), "barred_writers", 1), 0);
+}
+
+TEST(a_silent_client_that_has_not_written_keeps_no_host_out)
+{
+    struct nbd_client *idle = enter_from(A, "fe1", "db");
+    set_links(A, true);
+    pass_s(12);
+    write_with(attach("'host':'h2','shared':true"), "fe2");
+    set_links(A, false);
+    assert_int_equal(result_of(send_write(idle, 0, BLOCK_SIZE, 9)), NBD_EPERM);
 }
 
 TEST(an_operator_fences_a_source_that_is_cut_off)

@@ -54,7 +54,8 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
          .flag = &a->force},
         {"host", "HOST",
          "End only the attachment of HOST. For another host, this needs --force. "
-         "HOST may also be the name or address of a client that has not joined",
+         "HOST may also be the name or address of a client that has not joined. At the end of a "
+         "migration, a client that is no longer connected needs no --force",
          .text = &a->host},
         {"attachment", "ID",
          "With --host and --force, end the attachment only if it has this attachment_id",
@@ -345,8 +346,11 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
                             attachment->id, force ? "force=true" : "host=", force ? "" : c->host)
              : NULL;
     int err = reply ? 0 : -1;
-    if (print_ended_lock(attachment->volume, reply))
+    if (print_ended_lock(attachment->volume, reply)) {
+        if (host)
+            printf("ended the attachment of %s to %s\n", attachment->volume, host);
         return 0;
+    }
 
     const char *writer = json_text_or(json_array_get(list, 0), "writer", NULL);
     const char *sharing_host = json_string_value(
@@ -370,10 +374,45 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
     return err;
 }
 
+/* Ends a migration with a client that has not joined, on a volume that is exclusive to a host. */
+static int dismiss_client(struct cluster_handle *c, const struct detach_arguments *a,
+                          json_t *volume, struct why *why)
+{
+    if (!json_text_or(volume, "writer", NULL)) {
+        printf("%s cannot write to %s; nothing was changed\n", a->host, a->volume);
+        return 0;
+    }
+
+    json_auto_t *reply = cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%s/attachment?client=%s",
+                                      json_text(volume, "id"), a->host);
+    if (reply)
+        printf("ended the writer's lock of %s on %s\n", a->host, a->volume);
+    return reply ? 0 : -1;
+}
+
+static bool is_exclusive_to_others(json_t *volume, const char *host)
+{
+    json_t *hosts = json_object_get(volume, "attached_hosts");
+    for (size_t i = 0; i < json_array_size(hosts); i++)
+        if (strcmp(json_string_value(json_array_get(hosts, i)), host) == 0)
+            return false;
+    return strcmp(json_text_or(volume, "attached_to", host), host) != 0;
+}
+
 static int detach_other_host(struct cluster_handle *c, const struct detach_arguments *a,
                              struct why *why)
 {
     struct attachment attachment;
+    if (attachment_of_volume(c, a->volume, &attachment, why) < 0)
+        return -1;
+
+    json_auto_t *volume =
+        a->force ? NULL : cluster_call(c, "GET", NULL, why, "/v1/volumes/%" PRIu64, attachment.id);
+    if (!a->force && !volume)
+        return -1;
+    if (!a->force && is_exclusive_to_others(volume, a->host))
+        return dismiss_client(c, a, volume, why);
+
     /* The user of a host that is cut off, or whose front end restarts, has no connection. */
     if (!a->force)
         return why_set(why,
@@ -381,8 +420,6 @@ static int detach_other_host(struct cluster_handle *c, const struct detach_argum
                        "that host with --force",
                        a->host, a->volume);
 
-    if (attachment_of_volume(c, a->volume, &attachment, why) < 0)
-        return -1;
     json_auto_t *reply = cluster_call(
         c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?only=%s&force=true%s%s",
         attachment.id, a->host, a->attachment_id ? "&attachment_id=" : "",

@@ -80,7 +80,8 @@ static int load_earlier_host(struct host *h, const struct new_disks *disks, stru
     if (host_check_not_removed(h, why) < 0)
         return -1;
     return why_set(why,
-                   "%s already belongs to the host %s; leave out --name, or use another --root",
+                   "%s already belongs to the host %s; leave out --name, or use another --root. On "
+                   "a copy of that host, run qbd cluster stop and empty that directory first",
                    h->dir, h->name);
 }
 

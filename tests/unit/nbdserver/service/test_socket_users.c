@@ -153,7 +153,8 @@ TEST(a_path_does_not_lead_a_process_to_another_volume)
 {
     assert_true(writes_once(GUEST));
     crash_socket();
-    kernel.file[0].key.group++;
+    for (unsigned i = 0; i < ARRAY_LEN(kernel.file); i++)
+        kernel.file[i].key.group += kernel.file[i].key.group != 0;
     open_socket();
     expect_refused(GUEST, "is fenced");
     attached.address = "unix:/volumes/second-disk.sock";
