@@ -2,7 +2,6 @@
 /* See redact.h. */
 #include "base/redact/redact.h"
 
-#include <stdbool.h>
 #include <string.h>
 
 #define DIGITS "0123456789"
@@ -87,6 +86,17 @@ static void mask_credentials(char *text, const char *end)
     }
 }
 
+/* No valid target has a query, but other programs take their credentials there. */
+static void mask_s3_queries(char *text, const char *end)
+{
+    for (size_t n; (text = after(text, end, "s3://")); text += n) {
+        n = strcspn(text, URL_ENDS);
+        size_t shown = strcspn(text, "?#" URL_ENDS) + 1;
+        if (shown < n)
+            memset(text + shown, '*', n - shown);
+    }
+}
+
 static void mask_long_hex(char *text, const char *end)
 {
     for (size_t n; text < end; text += n + 1) {
@@ -116,6 +126,7 @@ static void mask_unmistakable(char *text, const char *end)
 {
     mask_pattern(text, end, &join_token);
     mask_credentials(text, end);
+    mask_s3_queries(text, end);
 }
 
 void redact_message(char *text)
@@ -137,4 +148,10 @@ void redact_value(char *text, size_t n, const char *secret)
     size_t len = strlen(secret);
     for (char *at = text; len >= SHORTEST_VALUE && (at = after(at, text + n, secret));)
         memset(at - len, '*', len);
+}
+
+bool redact_has_token(const char *text)
+{
+    const char *at = strstr(text, join_token.marker);
+    return at && strspn(at + strlen(join_token.marker), join_token.alphabet) >= join_token.shortest;
 }

@@ -3,6 +3,7 @@
 #ifndef QBD_MANAGER_CATALOG_TOKEN_RECORD_H
 #define QBD_MANAGER_CATALOG_TOKEN_RECORD_H
 
+#include "base/util/why.h"
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
 
@@ -50,5 +51,11 @@ MUST_USE int token_record_save(struct catalog *c, const char *key,
 
 /* Returns TOKEN_UNKNOWN unless a role has this name. */
 enum token_role token_role_parse(const char *name);
+
+/* Viewers can read all names, so these functions refuse a token as a new name, or as an element of
+ * an array of clients. They return 0, or -1 with a sentence that does not quote it. */
+MUST_USE int token_record_check_name(const struct catalog *c, const char *name, struct why *why);
+MUST_USE int token_record_check_clients(const struct catalog *c, const json_t *clients,
+                                        struct why *why);
 
 #endif

@@ -12,6 +12,7 @@
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "manager/catalog/template_record.h"
+#include "manager/catalog/token_record.h"
 #include "manager/control/control.h"
 
 #define HEAL_AFTER_DEFAULT_NS (15 * 60 * NS_PER_S)
@@ -151,6 +152,8 @@ static int check_default_clients(const struct manager *m, json_t *value, struct 
 
     json_t *clients = client_list_split(json_string_value(value));
     int err = settings_check_clients(clients, value_of(m, SETTING_REQUIRE_TLS), list, why);
+    if (!err)
+        err = token_record_check_clients(m->term.catalog, clients, why);
     json_decref(clients);
     return err ? err : json_string_set(value, list);
 }

@@ -129,6 +129,9 @@ static int check_values(json_t *request, struct why *why)
     if (launcher_target_is_s3(target) && strcspn(target + 5, ":@") < strcspn(target + 5, "/"))
         return why_set(why, "the name of a bucket cannot contain ':' or '@'; credentials and the "
                             "server's address belong into /etc/qbd/backup.env");
+    if (launcher_target_is_s3(target) && strpbrk(target, "?#"))
+        return why_set(why, "a target in S3 cannot have a query; credentials and the server's "
+                            "address belong into /etc/qbd/backup.env");
 
     if (json_object_get(request, "key_file") &&
         (!is_printable(key, KEY_FILE_MAX_BYTES) || key[0] != '/'))

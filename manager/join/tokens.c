@@ -195,6 +195,7 @@ void route_create_token(struct api_request *rq)
     const char *role_name = "storage", *name = NULL;
     json_int_t life_s = 0, n_uses = 1;
     int is_only_new = 0;
+    struct why why;
     bool is_valid = !rq->body || json_unpack(rq->body, "{s?s, s?s, s?I, s?I, s?b !}", "role",
                                              &role_name, "name", &name, "life_seconds", &life_s,
                                              "uses", &n_uses, "only_new", &is_only_new) == 0;
@@ -205,6 +206,8 @@ void route_create_token(struct api_request *rq)
             rq, 400, "invalid",
             "a token takes only a role, a name, uses, only_new and life_seconds, which must not "
             "exceed 10 years");
+    else if (name && token_record_check_name(rq->catalog, name, &why) < 0)
+        api_fail(rq, 400, "invalid", "%s", why.text);
     else if (name && !parse_is_valid_name(name))
         api_fail(rq, 400, "invalid", "the name of the token is not valid; " NAME_RULE);
     else if (name && (role == TOKEN_VIEWER || role == TOKEN_OPERATOR) && is_named(rq, role, name))

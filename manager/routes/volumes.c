@@ -20,6 +20,12 @@ bool volumes_check_size(struct api_request *rq, json_int_t size_bytes)
 
 bool volumes_check_name(struct api_request *rq, const char *name, bool may_be_draft)
 {
+    struct why why;
+    if (token_record_check_name(rq->catalog, name, &why) < 0) {
+        api_fail(rq, 400, "invalid", "%s", why.text);
+        return false;
+    }
+
     if (!draft_reserves_name(name) || (may_be_draft && draft_has_name(name)))
         return request_check_name(rq, "volume", name);
     api_fail(rq, 400, "invalid",
@@ -68,8 +74,11 @@ bool volumes_check_properties(struct api_request *rq)
 bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL_CLIENTS_BYTES])
 {
     struct why why;
-    if (!clients ||
-        settings_check_clients(clients, book_requires_tls(op->manager->book), list, &why) == 0)
+    if (!clients)
+        return true;
+
+    if (settings_check_clients(clients, book_requires_tls(op->manager->book), list, &why) == 0 &&
+        token_record_check_clients(op->manager->term.catalog, clients, &why) == 0)
         return true;
     operation_fail(op, 400, "invalid", "%s", why.text);
     return false;

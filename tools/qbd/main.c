@@ -3,6 +3,7 @@
  * own arguments. */
 #include "tools/lib/common/outcome.h"
 
+#include "base/redact/redact.h"
 #include "base/util/version.h"
 
 #include <fcntl.h>
@@ -139,7 +140,11 @@ static bool is_typo_of(const char *word, const char *name)
 
 static void refuse_command(const char *word)
 {
-    fprintf(stderr, "qbd: unknown command \"%s\"; ", word);
+    /* The word may be a token, as after a paste into the wrong place. */
+    char shown[1024];
+    snprintf(shown, sizeof shown, "%s", word);
+    redact_patterns(shown, strlen(shown));
+    fprintf(stderr, "qbd: unknown command \"%s\"; ", shown);
 
     for (size_t i = 0; i < ARRAY_LEN(other_words); i++) {
         if (strcmp(word, other_words[i][0]) == 0) {

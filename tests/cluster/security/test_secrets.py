@@ -13,7 +13,7 @@ from unittest import mock
 
 from hosts import Api, Host
 from playbook import describe, play, require_ansible, system_log
-from qbdtest import main, require, say, wait_until
+from qbdtest import QBD, main, require, run, say, wait_until
 
 S3_KEY, S3_TOKEN = "planted/secret+key", "planted-session-token" * 30
 PASSWORD, URL_PASSWORD, PROXY_PASSWORD = "planted password", "planted/in-url", "planted in proxy"
@@ -107,6 +107,22 @@ def make_mistakes(t, search, a, site_token):
         search.fail(a, "backup", "create", "db", target, "--no-encryption", cwd=t.dir)
         if "://" in target:
             search.fail(a, "schedule", "set", "db", "--every=1d", "--keep=1", "--backup", target)
+
+    target = f"s3://bucket/qbd?secret_key={URL_PASSWORD}"
+    options = "--every=1d", "--keep=1", "--no-encryption", "--backup", target
+    search.fail(a, "schedule", "set", "db", *options, says="cannot have a query")
+    search.fail(a, "backup", "list", target)
+
+    for token in site_token, search.secrets["a operator token"]:
+        search.add_place("an unknown command", run([QBD, token], check=False).stderr)
+        for command in (
+            ("cluster", "token", "--role", "viewer", "--name", token),
+            ("cluster", "set", "default-clients", token),
+            ("volume", "allow", "db", token),
+            ("volume", "allow", "db", f"psk:{token}"),
+            ("volume", "create", token, "4M", "--replicas", 1),
+        ):
+            search.fail(a, *command)
 
     api = Api(a, a)
     for body in f'{{"name": "ann", "password": "{PASSWORD}', {"name": "bob", "password": PASSWORD}:

@@ -13,6 +13,7 @@ TEST(a_message_hides_the_credentials_of_a_url_and_nothing_else)
         {"ftp://me:/pass@host", "ftp://********@host"},
         {"ftp://me:\xc3\xa4@host", "ftp://*****@host"},
         {"s3://a/b,ftp://me:pw@host", "s3://a/b,ftp://*****@host"},
+        {"\"s3://b/x?key=pw\" is", "\"s3://b/x?******\" is"},
         {"nbd://host:10809/db@monday", NULL},
         {"nbd://[::1]:10809/db@monday", NULL},
         {"nbd+unix:///db@monday?socket=/s", NULL},
