@@ -25,12 +25,13 @@
 #include "replica/export/erase_command.h"
 #include "replica/export/export_command.h"
 #include "replica/store/datadir.h"
+#include "replica/store/file_origin.h"
 #include "replica/shards.h"
 
 #define SCRUB_INTERVAL_NS (86400 * NS_PER_S)
 #define FAILURE_RECORD_WAIT_MS 2000u
-#define ORIGIN_LEVEL 3u /* At this format level, all disks record the origin of their files. */
-#define EXIT_KEPT 3     /* `erase` has changed nothing, because the disk may have a replica. */
+#define EXIT_LINKS_KEPT 4 /* An erasure has left the links of the disk. */
+#define EXIT_KEPT 3       /* `erase` has changed nothing, because the disk may have a replica. */
 #define FAILURES_MAX 3
 #define FAILURES_WINDOW_S 600
 
@@ -504,7 +505,7 @@ static int open_shards(void *user, unsigned thread)
 
     for (unsigned i = thread; i < d->shards.n; i += d->size.threads) {
         o.devices = d->data.shard[i];
-        o.devices.origin.expects_record = book_settings(d->node.book).level >= ORIGIN_LEVEL;
+        file_origin_follow_level(&o.devices.origin, book_settings(d->node.book).level);
         int err = shards_open_one(&d->shards, d->reactor[thread], &o);
         if (err)
             return err;
@@ -696,15 +697,15 @@ static int run_format(struct arguments *a, struct reactor *r)
     return 0;
 }
 
-static int print_superblock(const struct superblock *sb)
+static int print_superblock(const char *dir, const struct superblock *sb)
 {
     char cluster[37], identity[37];
-    json_auto_t *json =
-        json_pack("{ss ss ss si sI sI sI sI}", "cluster", uuid_format(&sb->cluster, cluster),
-                  "identity", uuid_format(&sb->identity, identity), "name", sb->name, "shards",
-                  (int)sb->shard_count, "capacity_bytes", (json_int_t)sb->capacity_bytes,
-                  "limit_bytes", (json_int_t)datadir_limit_bytes(sb), "wal_bytes",
-                  (json_int_t)sb->wal_bytes, "extent_bytes", (json_int_t)sb->extent_bytes);
+    json_auto_t *json = json_pack(
+        "{ss ss ss si sI sI sI sI sb}", "cluster", uuid_format(&sb->cluster, cluster), "identity",
+        uuid_format(&sb->identity, identity), "name", sb->name, "shards", (int)sb->shard_count,
+        "capacity_bytes", (json_int_t)sb->capacity_bytes, "limit_bytes",
+        (json_int_t)datadir_limit_bytes(sb), "wal_bytes", (json_int_t)sb->wal_bytes, "extent_bytes",
+        (json_int_t)sb->extent_bytes, "erased", erase_command_has_begun(dir, sb));
     return json_dumpf(json, stdout, 0) < 0 || puts("") < 0 || fflush(stdout) != 0;
 }
 
@@ -720,6 +721,8 @@ static int run_erase(const struct arguments *a, struct reactor *r, const struct 
     int err = erase_command_run(r, a->dir, sb, &why);
     if (err)
         fprintf(stderr, "qbd-replica: %s\n", why.text);
+    if (err == -EMLINK)
+        return EXIT_LINKS_KEPT;
     return err == -ENOTEMPTY ? EXIT_KEPT : err != 0;
 }
 
@@ -754,7 +757,7 @@ static int run_verb(struct arguments *a)
         return 1;
     }
     if (a->verb == VERB_INSPECT)
-        return print_superblock(&sb);
+        return print_superblock(a->dir, &sb);
 
     if (uring_reactor_new(&uo, &r, &uring_why) < 0) {
         fprintf(stderr, "qbd-replica: %s\n", uring_why);

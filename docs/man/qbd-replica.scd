@@ -44,11 +44,15 @@ image, and 2 for a wrong command line.
 
 *qbd-replica erase --dir* _DIR_ *--identity* _UUID_ overwrites and deletes the files of a stopped
 disk, except for its superblock. *qbd cluster start* runs it for a disk that was drained and
-removed. Run it yourself only for a disk of a removed host, and then run *fstrim*(8).
+removed. Run it yourself for a removed disk that was not drained, or for a disk of a removed host,
+and then run *fstrim*(8).
 *qbd-replica inspect --dir* _DIR_ shows the identity.
 
 It changes nothing and exits with 3 if the disk has a replica, even a former or a quarantined one,
 or if damage could hide one. It is safe to repeat after an interruption.
+
+It leaves symbolic links and files with several hard links in place, with their data. It then erases
+the other files, and exits with 4.
 
 # SIGNALS
 

@@ -5,7 +5,10 @@
  * - Nothing is changed until the disk's own metadata and logs, read under the lock, show no member.
  *   A manager cannot know that, because it does not see a disk that is stopped or cut off.
  * - The marker records that proof before the first file is damaged, so that an interrupted erasure
- *   can continue. It is valid only for the identity that it names.
+ *   can continue. It is valid only for the identity that it names, and only while the first shard
+ *   has no `meta`, because a restore from a backup brings the files back and leaves the marker.
+ * - No link is followed or overwritten, because its contents may belong to something else.
+ * - An adoption destroys nothing.
  * - The superblock stays. It has no data, and tells a repeated join that the disk was removed. */
 #include "replica/export/erase_command.h"
 
@@ -13,6 +16,7 @@
 #include <fnmatch.h>
 #include <stdlib.h>
 #include <sys/file.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/io/error.h"
@@ -23,6 +27,7 @@
 #include "replica/store/disk/superblock.h"
 
 #define MARKER "erased"
+#define RETIRED_META "meta.erased"
 #define ZEROES_BYTES (4u << 20)
 
 static int fail(const char *action, const char *path, int err, struct why *why)
@@ -78,17 +83,46 @@ static int check_no_member(struct reactor *r, const struct datadir *d, struct wh
     return -ENOTEMPTY;
 }
 
+struct file_path {
+    char s[PATH_MAX + NAME_MAX + 1];
+};
+
+static struct file_path path_in(const char *dir, const char *name)
+{
+    struct file_path p;
+    snprintf(p.s, sizeof p.s, "%s/%s", dir, name);
+    return p;
+}
+
+static struct file_path first_meta(const char *path, const struct superblock *sb)
+{
+    return path_in(path, sb->shard_count == 1 ? "meta" : "meta.0");
+}
+
 bool erase_command_has_begun(const char *path, const struct superblock *sb)
 {
     char marked[64], identity[37];
-    return file_read_text(marked, sizeof marked, "%s/" MARKER, path) &&
+    struct stat st;
+    bool lacks_meta = lstat(first_meta(path, sb).s, &st) < 0 && errno == ENOENT;
+    return lacks_meta && file_read_text(marked, sizeof marked, "%s/" MARKER, path) &&
            strcmp(marked, uuid_format(&sb->identity, identity)) == 0;
+}
+
+/* The rename keeps the disk from opening in one step, so a disk is either whole or marked. */
+static int mark(const char *path, const struct superblock *sb, struct why *why)
+{
+    char identity[37];
+    int err = file_replace(path, MARKER, 0600, "%s\n", uuid_format(&sb->identity, identity));
+    if (!err && rename(first_meta(path, sb).s, path_in(path, RETIRED_META).s) < 0)
+        err = -errno;
+    if (!err)
+        err = file_sync_dir(path);
+    return err ? fail("write to", path, err, why) : 0;
 }
 
 static int begin(struct reactor *r, const char *path, const struct superblock *sb, struct why *why)
 {
     struct datadir d;
-    char identity[37];
     int err = datadir_open(&r, 1, path, &sb->cluster, sb->name, &d, why);
     if (err) /* A disk with missing files may have members in the other ones. */
         return err == -ENOENT || err == -EBADMSG ? -ENOTEMPTY : err;
@@ -98,11 +132,8 @@ static int begin(struct reactor *r, const char *path, const struct superblock *s
     else
         err = fail("erase", path, -ESTALE, why);
 
-    if (!err) {
-        err = file_replace(path, MARKER, 0600, "%s\n", uuid_format(&sb->identity, identity));
-        if (err)
-            fail("write to", path, err, why);
-    }
+    if (!err)
+        err = mark(path, sb, why);
 
     datadir_close(&d);
     return err;
@@ -129,10 +160,30 @@ static int overwrite(int fd, const void *zeroes)
     return errno == ENXIO && fdatasync(fd) == 0 ? 0 : -errno;
 }
 
-static int erase_file(const char *path, struct why *why)
+/* One pass over the files of a disk. */
+struct sweep {
+    bool only_counts;
+    unsigned n_left;
+    struct file_path first_left;
+};
+
+static int leave(struct sweep *s, const char *path)
 {
+    if (s->n_left++ == 0)
+        snprintf(s->first_left.s, sizeof s->first_left.s, "%s", path);
+    return 0;
+}
+
+static int erase_file(struct sweep *s, const char *path, struct why *why)
+{
+    struct stat st;
+    if (lstat(path, &st) < 0)
+        return fail("read", path, -errno, why);
+    if (s->only_counts || !S_ISREG(st.st_mode) || st.st_nlink > 1)
+        return leave(s, path);
+
     void *zeroes = must_calloc(1, ZEROES_BYTES);
-    FILE_FD fd = open(path, O_WRONLY | O_NONBLOCK | O_CLOEXEC);
+    FILE_FD fd = open(path, O_WRONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
     int err = fd < 0 ? -errno : overwrite(fd, zeroes);
     free(zeroes);
 
@@ -147,36 +198,39 @@ static bool is_named(const char *name, const char *pattern)
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
 
-static int erase_extents(const char *path, struct why *why)
+static int erase_extents(struct sweep *s, const char *path, struct why *why)
 {
+    struct stat st;
+    if (lstat(path, &st) == 0 && !S_ISDIR(st.st_mode))
+        return leave(s, path);
+
     FILE_WALK w = file_walk("%s", path);
     int err = w.dir ? 0 : fail("read", path, -errno, why);
     while (!err && file_walk_next(&w))
         if (is_named(w.name, "+([0-9])?(.*)"))
-            err = erase_file(w.path, why);
+            err = erase_file(s, w.path, why);
 
     if (!err && rmdir(path) < 0 && errno != ENOTEMPTY)
         err = fail("remove", path, -errno, why);
     return err;
 }
 
-static int erase_files(const char *path, struct why *why)
+static int erase_files(struct sweep *s, const char *path, struct why *why)
 {
-    char superblock[PATH_MAX + sizeof "/superblock"];
-    snprintf(superblock, sizeof superblock, "%s/superblock", path);
+    struct file_path superblock = path_in(path, "superblock");
 
     /* A daemon takes this lock first, so none can start on the remains. */
-    FILE_FD lock = open(superblock, O_RDONLY | O_CLOEXEC);
+    FILE_FD lock = open(superblock.s, O_RDONLY | O_CLOEXEC);
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0)
-        return fail("lock", superblock, -errno, why);
+        return fail("lock", superblock.s, -errno, why);
 
     FILE_WALK w = file_walk("%s", path);
     int err = w.dir ? 0 : fail("read", path, -errno, why);
     while (!err && file_walk_next(&w)) {
-        if (is_named(w.name, "@(wal|meta)?(.+([0-9]))?(.grown)"))
-            err = erase_file(w.path, why);
+        if (is_named(w.name, "@(wal|meta)?(.+([0-9]))?(.grown|.erased)"))
+            err = erase_file(s, w.path, why);
         else if (is_named(w.name, "extents?(.+([0-9]))"))
-            err = erase_extents(w.path, why);
+            err = erase_extents(s, w.path, why);
     }
     if (err)
         return err;
@@ -188,8 +242,33 @@ static int erase_files(const char *path, struct why *why)
 int erase_command_run(struct reactor *r, const char *path, const struct superblock *sb,
                       struct why *why)
 {
+    struct sweep s = {0};
     int err = erase_command_has_begun(path, sb) ? 0 : begin(r, path, sb, why);
-    return err ? err : erase_files(path, why);
+    if (!err)
+        err = erase_files(&s, path, why);
+    if (err || s.n_left == 0)
+        return err;
+
+    why_set(why,
+            "%s is not erased completely: symbolic and hard links stay with their data, such as "
+            "%s (%u in all); erase or remove them yourself",
+            sb->name, s.first_left.s, s.n_left);
+    return -EMLINK;
+}
+
+/* Such files may be the first ones of a restore. */
+static int check_nothing_left(const char *path, struct why *why)
+{
+    struct sweep s = {.only_counts = true};
+    int err = erase_files(&s, path, why);
+    if (err || s.n_left == 0)
+        return err;
+
+    why_set(why,
+            "the disk was erased, but %s exists; restore all of its files, or finish the erasure "
+            "with qbd-replica erase",
+            s.first_left.s);
+    return -ENOTEMPTY;
 }
 
 int erase_command_renew(struct reactor *r, const char *path, const struct superblock *sb,
@@ -199,13 +278,12 @@ int erase_command_renew(struct reactor *r, const char *path, const struct superb
     struct datadir_geometry geometry = {sb->wal_bytes, sb->extent_bytes, sb->capacity_bytes,
                                         sb->shard_count};
     struct superblock renewed = *sb;
-    char file[PATH_MAX + sizeof "/superblock"];
 
-    int err = erase_files(path, why);
+    int err = check_nothing_left(path, why);
     for (size_t i = 0; !err && i < ARRAY_LEN(remains); i++) {
-        snprintf(file, sizeof file, "%s/%s", path, remains[i]);
-        if (unlink(file) < 0)
-            err = fail("remove", file, -errno, why);
+        struct file_path file = path_in(path, remains[i]);
+        if (unlink(file.s) < 0)
+            err = fail("remove", file.s, -errno, why);
     }
     if (err)
         return err;

@@ -6,14 +6,15 @@
 
 #include "replica/store/datadir.h"
 
-/* Returns true if an erasure of this disk has begun. */
+/* Returns true if an erasure of this disk has begun, and no restore has brought it back. */
 bool erase_command_has_begun(const char *path, const struct superblock *sb);
 /* Erases the disk with this superblock, or finishes that. Returns 0, or -errno with a sentence in
- * `why`. -ENOTEMPTY means that the disk may have a replica, and that nothing was changed. */
+ * `why`. -ENOTEMPTY means that the disk may have a replica, and that nothing was changed. -EMLINK
+ * means that everything but its links is erased. */
 MUST_USE int erase_command_run(struct reactor *r, const char *path, const struct superblock *sb,
                                struct why *why);
-/* Turns an erased disk into an empty one, with the same name and sizes and a new identity. Returns
- * 0, or -errno with a sentence in `why`. */
+/* Turns an erased disk into an empty one, with the same name and sizes and a new identity. It fails
+ * if any file with data is left. Returns 0, or -errno with a sentence in `why`. */
 MUST_USE int erase_command_renew(struct reactor *r, const char *path, const struct superblock *sb,
                                  struct why *why);
 

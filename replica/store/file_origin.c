@@ -23,6 +23,8 @@
 
 /* The range of the marker lies beyond the largest WAL, and beyond the space that XFS reserves by
  * itself after the end of a file. */
+#define RECORD_LEVEL 3u      /* At this format level, all disks record the origin of their files. */
+#define COMMON_FORM_LEVEL 4u /* Below it, a host may go back to version 0.5. */
 #define MARKER_FIRST_BYTE (UINT64_C(128) << 30)
 #define MARKER_PLACES (1u << 26)
 
@@ -40,6 +42,7 @@ static uint64_t inode_with_generation(int fd, const struct statx *st)
 struct place {
     unsigned n;
     uint32_t hash[DRIVE_IDENTITIES_MAX];
+    uint32_t old_hash; /* The only one that version 0.5 accepts on this kernel. */
 };
 static_assert(FILE_ORIGIN_ALIASES >= 2 * DRIVE_IDENTITIES_MAX, "each hash has two ids");
 
@@ -78,7 +81,7 @@ static dev_t find_device_number(const char *path)
 
 static struct place place_on_btrfs(int fd, const char *path, const struct statfs *fs)
 {
-    struct place place = {0};
+    struct place place = {.old_hash = crc32c(&fs->f_fsid, sizeof fs->f_fsid)};
     uint32_t id[2];
     if (find_subvolume_id(fd, id)) {
         add_hash(&place, id, sizeof id);
@@ -98,7 +101,8 @@ static struct place place_of(int fd, const char *path)
     if (fstatfs(fd, &fs) == 0 && (uint32_t)fs.f_type == BTRFS_SUPER_MAGIC)
         return place_on_btrfs(fd, path, &fs);
 
-    struct place place = {0};
+    struct drive drive = check_drive(path, "");
+    struct place place = {.old_hash = crc32c(drive.serial, strlen(drive.serial))};
     struct drive_identities ids = check_drive_identities(path);
     for (unsigned i = 0; i < ids.n; i++)
         add_hash(&place, ids.text[i], strlen(ids.text[i]));
@@ -170,5 +174,20 @@ struct file_origin file_origin_of(const char *path)
         *alias++ = file ^ place.hash[i] ^ marker;
         *alias++ = inode ^ place.hash[i] ^ marker;
     }
+
+    /* The first alias only repeats the id, so it has room for the form of version 0.5. */
+    origin.aliases[0] = file ^ place.old_hash ^ marker;
     return origin;
+}
+
+void file_origin_follow_level(struct file_origin *origin, unsigned level)
+{
+    origin->expects_record = level >= RECORD_LEVEL;
+    if (level >= COMMON_FORM_LEVEL)
+        return;
+
+    /* A start records the id, and version 0.5 would take the common form for a copy. */
+    uint64_t common_form = origin->id;
+    origin->id = origin->aliases[0];
+    origin->aliases[0] = common_form;
 }

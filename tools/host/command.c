@@ -354,7 +354,7 @@ int command_cluster_start(int argc, char **argv)
         service_await_removals(&args.host);
 
     /* A disk that does not start is only a warning if its drive is at fault. */
-    is_ok = is_ok && service_start_all(&args.host, down, &why) == 0 &&
+    is_ok = is_ok && service_start_and_catch_up(&args.host, down, &why) == 0 &&
             service_require_drive_faults(&args.host, down, &why) == 0;
     if (is_ok)
         service_warn_of_disks(down);

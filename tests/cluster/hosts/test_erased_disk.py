@@ -55,8 +55,9 @@ def drained_disk(t, a):
     t.compare(a.uri("db"), "payroll")
 
     # A tool that repeats its commands must not undo the removal.
-    refused(a.qbd("disk", "add", *SMALL, directory, check=False), "was removed")
-    a.qbd("disk", "adopt", directory)
+    refused(a.qbd("disk", "add", *SMALL, directory, check=False), "and erased")
+    output = a.qbd("disk", "adopt", directory).stdout
+    require("empty disk" in output and "quarantined" not in output, output)
     put_volume(t, a, "again", "a-disk2")
     t.compare(a.uri("again"), "payroll")
     return directory
@@ -82,8 +83,9 @@ def disk_with_replica(t, a, directory):
 def empty_disks(a):
     """None of these disks has a replica."""
     a.qbd("disk", "add", *SMALL, a.disk(3), a.disk(4), a.disk(5))
-    a.qbd("disk", "remove", "a-disk3")
-    expect_kept(a, a.disk(3))
+    require("not erased" in a.qbd("disk", "remove", "a-disk3").stdout, "the removal is silent")
+    output = expect_kept(a, a.disk(3))
+    require("not erased" in output and f"qbd-replica erase --dir {a.disk(3)}" in output, output)
 
     a.qbd("disk", "drain", "a-disk4")
     a.kill("a-disk4")
@@ -114,9 +116,69 @@ def by_hand(a):
     # An erasure that was interrupted has left some files.
     require(erase(a.disk(5)).returncode == 0, "an empty disk is refused")
     Path(a.disk(5), "wal").write_bytes(TEXT)
-    os.link(f"{a.disk(5)}/wal", f"{a.dir}-wal")
-    require(erase(a.disk(5)).returncode == 0, "the erasure does not continue")
-    require(not has_text(f"{a.dir}-wal"), "the file was deleted, but not overwritten")
+    with open(f"{a.disk(5)}/wal", "rb") as wal:
+        require(erase(a.disk(5)).returncode == 0, "the erasure does not continue")
+        require(TEXT not in wal.read(), "the file was deleted, but not overwritten")
+
+
+def links(a):
+    other = Path(f"{a.dir}-other")
+    other.mkdir()
+    for name in "00000", "symbolic", "hard":
+        (other / name).write_bytes(TEXT)
+    os.symlink(other, f"{a.disk(6)}/extents.1")
+    os.symlink(other / "symbolic", f"{a.disk(6)}/meta.1")
+    os.link(other / "hard", f"{a.disk(6)}/wal.1")
+
+    result = erase(a.disk(6))
+    require(result.returncode == 4 and "3 in all" in result.stderr, result)
+    require([p.read_bytes() for p in other.iterdir()] == [TEXT] * 3, "a link was followed")
+    require(not os.path.exists(f"{a.disk(6)}/wal"), "the disk's own file stays")
+
+
+def restored_disk(t, a):
+    """A backup of the files returns to the erased directory, which still has the marker."""
+    directory, backup = a.disk(8), t.path("backup")
+    a.qbd("disk", "add", *SMALL, directory)
+    name = json.loads(run([REPLICA, "inspect", "--dir", directory]).stdout)["name"]
+    put_volume(t, a, "old", name)
+    a.qbd("cluster", "stop")
+    run(["cp", "-a", directory, backup])
+    a.qbd("cluster", "start")
+    a.qbd("disk", "drain", name)
+    eventually(lambda: a.qbd("disk", "remove", name), 60)
+    a.qbd("cluster", "start")
+
+    os.rename(f"{backup}/extents", f"{directory}/extents")
+    refused(a.qbd("disk", "adopt", directory, check=False), "restore all of its files")
+    for file in os.listdir(backup):
+        os.rename(f"{backup}/{file}", f"{directory}/{file}")
+    require(erase(directory).returncode == 3, "the marker counts more than the files")
+    require("quarantined" in a.qbd("disk", "adopt", directory).stdout, "the disk is empty")
+    require(has_text(directory), "the adoption has destroyed the data")
+
+
+def other_host(t, a):
+    """The host is stopped during the removal of a disk, and is then removed itself."""
+    b, c = Host(t, "b"), Host(t, "c")
+    b.join(a.token(), b.disk(1), b.disk(2))
+    c.join(a.token(), c.disk())
+    b.qbd("disk", "drain", "b-disk2")
+    b.qbd("cluster", "stop")
+    eventually(lambda: a.qbd("disk", "remove", "b-disk2"), 60)
+    output = b.qbd("cluster", "start").stdout
+    require("Erasing the drained disk b-disk2" in output, f"the start has an old book: {output}")
+
+    for host in a, b, c:
+        host.qbd("cluster", "stop")
+    require("not erased yet" in b.qbd("cluster", "start").stdout, "no leader, and no warning")
+    a.qbd("cluster", "start")
+    c.qbd("cluster", "start")
+
+    d = Host(t, "d")
+    d.join(a.token(), d.disk())
+    a.qbd("disk", "drain", "d-disk1")
+    require("qbd-replica erase" in a.qbd("host", "remove", "d").stdout, "the removal is silent")
 
 
 def scenario(t):
@@ -129,6 +191,9 @@ def scenario(t):
     disk_with_replica(t, a, directory)
     empty_disks(a)
     by_hand(a)
+    links(a)
+    restored_disk(t, a)
+    other_host(t, a)
 
 
 main(scenario)

@@ -47,7 +47,8 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
                                    .capacity_bytes = json_count(json, "capacity_bytes"),
                                    .wal_bytes = json_count(json, "wal_bytes"),
                                    .extent_bytes = json_count(json, "extent_bytes"),
-                                   .n_shards = json_count(json, "shards")};
+                                   .n_shards = json_count(json, "shards"),
+                                   .is_erased = json_flag(json, "erased")};
     TEXT_SET(ret->name, json_text_or(json, "name", ""));
     if (!parse_is_valid_name(ret->name) ||
         uuid_parse(json_text_or(json, "cluster", ""), &ret->cluster) < 0 ||
@@ -74,7 +75,7 @@ int data_dir_change(const struct host *h, const char *dir, const char *verb,
 int data_dir_erase(const struct host *h, const char *dir, const struct uuid *identity,
                    struct why *why)
 {
-    enum { EXIT_KEPT = 3 };
+    enum { EXIT_KEPT = 3, EXIT_LINKS_KEPT = 4 };
     char program[PATH_MAX], id[37];
     const char *argv[] = {program,
                           "erase",
@@ -89,7 +90,7 @@ int data_dir_erase(const struct host *h, const char *dir, const struct uuid *ide
         return -1;
 
     int status = program_run(argv, why);
-    if (status == EXIT_KEPT)
+    if (status == EXIT_KEPT || status == EXIT_LINKS_KEPT)
         return 0;
     return status == 0 ? 1 : -1;
 }

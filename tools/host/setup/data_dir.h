@@ -12,6 +12,7 @@ struct data_dir_label {
     uint64_t limit_bytes;    /* The most data that the disk can hold, on any file system. */
     uint64_t capacity_bytes; /* The limit that an operator has chosen, or 0. */
     uint64_t wal_bytes, extent_bytes, n_shards;
+    bool is_erased;
 };
 
 /* Reads the superblock, and changes nothing. The disk may be running. `dir` may be a drive. */
@@ -21,7 +22,7 @@ MUST_USE int data_dir_read(const struct host *h, const char *dir, struct data_di
 MUST_USE int data_dir_change(const struct host *h, const char *dir, const char *verb,
                              uint64_t capacity_bytes, struct why *why);
 /* Erases a stopped disk if it has this identity and no replica. Returns 1 if it is erased, 0 with
- * the reason if it may have a replica, or -1. */
+ * the reason if it may have a replica or if links stay, or -1. */
 MUST_USE int data_dir_erase(const struct host *h, const char *dir, const struct uuid *identity,
                             struct why *why);
 /* Gives all files to the daemons' user, whose ID may differ after a reinstallation. */

@@ -224,6 +224,11 @@ static int check_adoption(const struct host *h, const struct book *book, const s
                        "it elsewhere and run qbd disk adopt",
                        path, name, d->present.name);
 
+    if (use == DISKS_FORMAT && d->label.is_erased)
+        return why_set(why,
+                       "%s holds the disk %s, which was removed from the cluster and erased; to "
+                       "bring it back as an empty disk, run %s",
+                       path, name, shell_command("qbd disk adopt %s", path).s);
     if (use == DISKS_FORMAT)
         return why_set(
             why, "%s holds the disk %s%s; to use it here with its data, run %s", path, name,
@@ -563,7 +568,7 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d,
                       const struct disk_format *f, struct node *ret, struct why *why)
 {
     struct node_config c = nodes_new_config(h, ROLE_REPLICA);
-    bool removed = book_is_removed(book, &d->label.identity);
+    bool removed = book_is_removed(book, &d->label.identity), was_erased = d->label.is_erased;
     TEXT_SET(c.node.name, d->label.name);
     TEXT_SET(c.data, d->path.s);
     c.node.version = VERSION_ADOPTED;
@@ -590,7 +595,9 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d,
 
     *ret = c.node;
     printf("Adopted %s as the disk %s.\n", c.data, c.node.name);
-    if (removed)
+    if (removed && was_erased)
+        printf("It was erased, so it returns as an empty disk.\n");
+    else if (removed)
         printf("It was removed, so its replicas are quarantined. If a volume has no majority, run: "
                "%s\n",
                shell_command("qbd recover --from %s --all", c.node.name).s);

@@ -8,8 +8,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/process/shell.h"
 #include "base/util/json.h"
 #include "base/util/uuid.h"
+#include "tools/lib/admin/api_client.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/host/setup/data_dir.h"
 #include "tools/host/setup/drive_mount.h"
@@ -48,7 +50,7 @@ static bool unmount(const struct node_config *c)
     return false;
 }
 
-void release_drive(const struct node_config *c)
+static void release_drive(const struct node_config *c)
 {
     if (unmount(c))
         printf("%s has left this host, so its drive is no longer mounted. Its data is kept.\n",
@@ -99,30 +101,86 @@ static enum fate erase(const struct host *h, const struct node_config *c, const 
     return FATE_ERASED;
 }
 
+/* Returns true if the directory has a readable disk with the name that this host expects. The
+ * failed drive of a lost disk can hang, and another disk may be mounted at this path by now. */
+static bool read_own_disk(const struct host *h, const struct node_config *c,
+                          struct data_dir_label *ret)
+{
+    struct drive_probe probe;
+    struct why ignored;
+    drive_probe_await(&probe, c->data);
+    if (probe.finding || data_dir_read(h, c->data, ret, &ignored) < 0)
+        return false;
+    return uuid_equal(&ret->cluster, &h->cluster) && strcmp(ret->name, c->node.name) == 0;
+}
+
+static void warn_not_erased(const struct node_config *c, const struct data_dir_label *label,
+                            const char *reason)
+{
+    char id[37];
+    uuid_format(&label->identity, id);
+    if (!label->is_erased)
+        printf("Warning: %s is not erased, because %s. To erase it if it has no replica, run this "
+               "while its drive is mounted: %s\n",
+               c->node.name, reason,
+               shell_command("qbd-replica erase --dir %s --identity %s", c->data, id).s);
+}
+
 static enum fate settle(const struct host *h, const struct book *book, const struct node_config *c,
                         struct why *why)
 {
     struct data_dir_label label;
-    struct drive_probe probe;
-    struct node entry;
 
-    /* A disk that another host has adopted is in use. The failed drive of a lost disk can hang. */
-    if (!host_node_is_removed(book, c->node.name))
-        return FATE_ABSENT;
-    drive_probe_await(&probe, c->data);
-    if (probe.finding || data_dir_read(h, c->data, &label, why) < 0)
+    /* A disk that another host has adopted is in use. */
+    if (!host_node_is_removed(book, c->node.name) || !read_own_disk(h, c, &label) ||
+        !book_is_removed(book, &label.identity))
         return FATE_ABSENT;
 
-    /* Another disk may be mounted at this path by now, so only the superblock identifies it. */
-    bool is_own = uuid_equal(&label.cluster, &h->cluster) && strcmp(label.name, c->node.name) == 0;
-    bool is_removed = book_find(book, &label.identity, &entry) && (entry.flags & NODE_REMOVED);
-    if (!is_own || !is_removed)
-        return FATE_ABSENT;
+    int allowed = ask_leader(h, &label.identity, why);
+    if (allowed < 0)
+        return FATE_OPEN;
+    if (allowed)
+        return erase(h, c, &label.identity, why);
 
-    int allowed = ask_leader(h, &entry.identity, why);
-    if (allowed <= 0)
-        return allowed < 0 ? FATE_OPEN : FATE_KEPT;
-    return erase(h, c, &label.identity, why);
+    warn_not_erased(c, &label, "it was declared lost or was not drained");
+    return FATE_KEPT;
+}
+
+void release_disk_of_removed_host(const struct host *h, const struct book *book,
+                                  const struct node_config *c)
+{
+    struct data_dir_label label;
+    if (host_node_is_removed(book, c->node.name) && read_own_disk(h, c, &label))
+        warn_not_erased(c, &label, "its host was removed");
+    release_drive(c);
+}
+
+static bool has_manager_elsewhere(const struct host *h, const struct book *book)
+{
+    struct node n;
+    for (uint32_t cursor = 0; book_next(book, ROLE_MANAGER, &cursor, &n);)
+        if (strcmp(n.host, h->name) != 0)
+            return true;
+    return false;
+}
+
+void release_learn_removals(const struct host *h, const struct book *book)
+{
+    if (host_is(h, "client") || book_host_is_removed(book, h->name) ||
+        !has_manager_elsewhere(h, book))
+        return;
+
+    /* Any manager sends its book, which may be old, but only a leader lists the disks. The call
+     * does not wait, because the first host of a stopped cluster has no leader. */
+    struct why why;
+    struct host_path tls = host_path(h, "tls");
+    struct api_client api = {.book = book, .tls_dir = tls.s};
+    json_auto_t *disks = api_client_call(&api, "GET", "/v1/disks", NULL, &why);
+    if (!disks || host_refresh_book(h, &why) < 0)
+        printf(
+            "The leading manager has not told %s of the latest removals. If you have removed one "
+            "of its disks, that is not erased yet; run qbd cluster start again later.\n",
+            h->name);
 }
 
 void release_disk(const struct host *h, const struct book *book, const struct node_config *c)

@@ -399,7 +399,8 @@ struct pass {
     struct book *book;
     enum node_role role;
     bool start, failed;
-    host_node_fn *fn; /* If it is set, it takes the place of starting and stopping. */
+    bool learns_removals; /* A start asks the leader before it releases the disks. */
+    host_node_fn *fn;     /* If it is set, it takes the place of starting and stopping. */
     void *user;
     json_t *down; /* It takes the disks that do not start. */
 };
@@ -490,10 +491,27 @@ static int release_if_removed(void *user, const struct node_config *c, struct wh
         return 0;
 
     if (book_host_is_removed(p->book, p->host->name))
-        release_drive(c);
+        release_disk_of_removed_host(p->host, p->book, c);
     else if (p->start)
         release_disk(p->host, p->book, c);
     return 0;
+}
+
+static int stop_if_removed(void *user, const struct node_config *c, struct why *why)
+{
+    const struct pass *p = user;
+    bool is_removed = c->node.role == ROLE_REPLICA && host_node_has_left(p->book, &c->node);
+    return is_removed ? service_stop_node(p->host, &c->node, true, why) : 0;
+}
+
+/* Only a running daemon saves the address book, so a host that was stopped has an old one, and has
+ * just started the replicas of the disks that were removed meanwhile. */
+static int catch_up(struct pass *p, struct why *why)
+{
+    release_learn_removals(p->host, p->book);
+    book_free(p->book);
+    p->book = host_book(p->host);
+    return host_each_node(p->host, stop_if_removed, p, why);
 }
 
 /* Visits the daemons role by role, in the order of stopping, or in reverse for a start. */
@@ -508,6 +526,8 @@ static int visit_all(struct pass p, struct why *why)
             p.failed = true;
     }
 
+    if (p.learns_removals && catch_up(&p, why) < 0)
+        p.failed = true;
     if (!p.fn && host_each_node(p.host, release_if_removed, &p, why) < 0)
         p.failed = true;
 
@@ -543,13 +563,26 @@ void service_await_removals(const struct host *h)
         host_refresh_book(h, &ignored);
 }
 
-int service_start_all(const struct host *h, json_t *down, struct why *why)
+static int start_all(struct pass p, struct why *why)
 {
+    const struct host *h = p.host;
+
     /* The daemons do not need that key, so they start even on a full system disk. */
     if (operator_key_prepare(h, why) < 0)
         printf("Warning: %s has no operator key: %s\n", h->name, why->text);
-    int err = visit_all((struct pass){.host = h, .start = true, .down = down}, why);
+    int err = visit_all(p, why);
     return device_service_await_all(h->dir, false, why) < 0 ? -1 : err;
+}
+
+int service_start_all(const struct host *h, json_t *down, struct why *why)
+{
+    return start_all((struct pass){.host = h, .start = true, .down = down}, why);
+}
+
+int service_start_and_catch_up(const struct host *h, json_t *down, struct why *why)
+{
+    return start_all((struct pass){.host = h, .start = true, .learns_removals = true, .down = down},
+                     why);
 }
 
 /* After qbd cluster stop, the operator may have mounted a drive read-only for a rescue. */

@@ -41,6 +41,9 @@ void service_await_removals(const struct host *h);
  * cause. */
 MUST_USE int service_start_all(const struct host *h, json_t *down, struct why *why);
 MUST_USE int service_stop_all(const struct host *h, struct why *why);
+/* Like service_start_all(), but it also releases the disks of whose removal the host learns only
+ * after the start. */
+MUST_USE int service_start_and_catch_up(const struct host *h, json_t *down, struct why *why);
 /* Does only the part of a start that the drives need: it completes their udev rules, and starts the
  * replicas whose mount is dead. It starts none on a host that is stopped or has no systemd. */
 MUST_USE int service_tend_drives(const struct host *h, json_t *down, struct why *why);

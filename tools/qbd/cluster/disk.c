@@ -143,8 +143,8 @@ static int remove_disk(struct invocation *in)
     return output_result(
         in, reply, "removed the disk %s; on its host, qbd cluster start stops its replica%s", disk,
         is_erasable ? ", erases its files if it is empty, and releases its drive"
-                    : " and releases its drive, and qbd disk adopt can bring it "
-                      "back");
+                    : " and releases its drive; the disk is not erased, so qbd disk adopt can "
+                      "bring it back, or qbd-replica erase can erase it");
 }
 
 int command_disk(int argc, char **argv)

@@ -257,11 +257,12 @@ static int remove_host(struct invocation *in)
                              ? "\nthe cluster has fewer than three managers; run qbd host promote "
                                "on a storage host that has none"
                              : "";
-    int err =
-        output_result(in, reply,
-                      "removed the host %s, and the cluster no longer accepts its certificate; "
-                      "if it still runs, run qbd cluster stop there%s",
-                      host, advice);
+    int err = output_result(
+        in, reply,
+        "removed the host %s, and the cluster no longer accepts its certificate; "
+        "if it still runs, run qbd cluster stop there; the disks that it has not erased keep their "
+        "data, so run qbd-replica erase there before you retire their drives%s",
+        host, advice);
     output_removal(in, reply);
     return err;
 }

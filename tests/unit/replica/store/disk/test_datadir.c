@@ -14,6 +14,7 @@
 #include "base/util/crc32c.h"
 #include "replica/store/datadir.h"
 #include "replica/store/disk/superblock.h"
+#include "replica/store/file_origin.h"
 #include "tests/lib/base/uring_fixture.h"
 #include "tests/lib/test.h"
 
@@ -749,5 +750,18 @@ TEST(a_wal_that_was_overwritten_in_place_has_another_id)
         opens();
         assert_int_not_equal(origin_at_start().id, id);
         id = origin_at_start().id;
+    }
+}
+
+TEST(a_start_records_the_id_of_version_0_5_while_a_host_may_go_back)
+{
+    enum { COMMON_FORM = 1, OLD_FORM };
+    for (unsigned level = 3; level <= 4; level++) {
+        struct file_origin origin = {.id = COMMON_FORM, .aliases = {OLD_FORM}};
+        file_origin_follow_level(&origin, level);
+
+        assert_true(origin.expects_record);
+        assert_int_equal(origin.id, level == 3 ? OLD_FORM : COMMON_FORM);
+        assert_int_equal(origin.aliases[0], level == 3 ? COMMON_FORM : OLD_FORM);
     }
 }
