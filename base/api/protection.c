@@ -354,6 +354,8 @@ static void compare_access(struct comparison *c)
             report(c, "wider_access", "admits the clients of %s without credentials", element);
     }
 
+    if (falls(c, "limits_storage") && !json_has_text(after, CLIENT_ALL))
+        report(c, "wider_access", "lets all storage hosts write");
     if (falls(c, "requires_tls"))
         report(c, "tls_optional", "ends require-tls, so clients without TLS may connect");
     if (falls(c, "read_only"))

@@ -24,6 +24,7 @@
  * has the following members:
  *
  *   open_clients       an array with the elements `all` and `plain:` of a list of clients
+ *   limits_storage     1 if that list excludes the storage hosts that it does not name, or 0
  *   read_only, has_lock, requires_tls, makes_backups    1 or 0 */
 #ifndef QBD_BASE_API_PROTECTION_H
 #define QBD_BASE_API_PROTECTION_H

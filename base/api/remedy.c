@@ -110,6 +110,8 @@ static const struct remedy remedies[] = {
     {"accept_rollback volume id", "run `qbd volume rollback {volume} --cancel --force`",
      "accept the volume {volume} as it is",
      "DELETE", .path = "/v1/volumes/{id}/rollback?force=true"},
+    {"roll_back volume snapshot", "run `qbd volume rollback {volume}@{snapshot}`",
+     .neutral = "roll the volume {volume} back to the snapshot {snapshot}"},
     /* Only the command looks at the volume's contents, so this remedy has no request. */
     {"shrink volume", "run `qbd volume resize {volume} SIZE --shrink`",
      .neutral = "shrink the volume {volume} after a check of its contents"},

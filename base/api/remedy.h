@@ -88,6 +88,7 @@
 #define DO_CLONE REMEDY("clone")
 #define DO_ACCEPT_ROLLBACK REMEDY("accept_rollback %s %" PRIu64)
 #define DO_UNDELETE REMEDY("undelete %s %" PRIu64)
+#define DO_ROLL_BACK REMEDY("roll_back %s %s")
 #define DO_SHRINK REMEDY("shrink %s")
 #define DO_DETACH REMEDY("detach %s")
 #define DO_MAKE_WRITABLE REMEDY("set_property %s read-only off")

@@ -7,8 +7,11 @@ it in version control and apply it to another cluster.
 *apply* creates and changes what the file names, and leaves all else as it is. A new volume is
 empty. A new user cannot log in until *qbd user password* has set a password.
 
-*apply* asks before it fences a writer, widens access, pauses the backups or reduces another
-protection. Without a terminal, it then needs *--yes*.
+*apply* asks before it fences or stops a writer, pauses the backups or reduces another protection.
+It also asks before it adds *all* or *plain:* to the clients of an existing volume or to
+*default-clients*, ends the limit of such a list on storage hosts, or ends *require-tls*,
+*read-only* or the writer's lock. Without a terminal, it then needs *--yes*. It adds a named client
+without a question, even one that *qbd volume disallow* has removed.
 
 A mistake anywhere in the file changes nothing. If a change fails or the command is interrupted,
 give it again. It then makes only the remaining changes.

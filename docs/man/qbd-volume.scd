@@ -29,7 +29,7 @@ whole. That needs format level 3, and so does a clone without @NAME.
 *delete*, *rollback* and *resize --shrink* destroy data, and ask for confirmation. Until the setting
 *keep-trash* runs out or a disk needs the space, *undelete* undoes a deletion without *--now*.
 For the same time, a *rollback* to the snapshot that a shrink has taken undoes that shrink. A shrink
-that can take no snapshot says that it is final.
+that can take no snapshot says that it is final. *flatten* deletes that snapshot, so it asks first.
 
 *import* refuses a source that is mounted, held by another device or open for writing, and one in
 which *qemu-img check* finds errors. It refuses an archive or another known type of file, unless you

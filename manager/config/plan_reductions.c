@@ -5,6 +5,7 @@
  * first change, and not those that a later change undoes without a loss. */
 #include "base/api/protection.h"
 #include "base/proto/client_list.h"
+#include "base/rpc/principal.h"
 #include "manager/config/plan_internal.h"
 #include "manager/schedule/default_schedule.h"
 #include "manager/watch/proposal.h"
@@ -159,6 +160,11 @@ static json_t *list_open_clients(const json_t *clients)
     return open;
 }
 
+static bool limits_storage(const struct manager *m, const char *list)
+{
+    return principal_list_limits_storage(m->book, list) && !client_list_has(list, CLIENT_ALL);
+}
+
 static void add_volume_access(json_t *subject, const struct managed_volume *v, json_t *entry,
                               bool requires_tls)
 {
@@ -168,11 +174,14 @@ static void add_volume_access(json_t *subject, const struct managed_volume *v, j
     client_list_join(list, clients);
 
     /* A document does not have the list that the CSI driver maintains, and cannot change it. */
-    struct write_access access = {config_has_driver_clients(v) ? label_clients(label) : list,
-                                  json_flag(entry, "read_only"), requires_tls};
+    struct write_access access = {.clients =
+                                      config_has_driver_clients(v) ? label_clients(label) : list,
+                                  .is_read_only = json_flag(entry, "read_only"),
+                                  .requires_tls = requires_tls};
 
     json_object_set_new(subject, "writers", writers_describe(v, label, access));
     json_object_set_new(subject, "open_clients", list_open_clients(clients));
+    json_put_count(subject, "limits_storage", limits_storage(v->manager, access.clients));
     json_put_count(subject, "read_only", access.is_read_only);
     json_put_count(subject, "has_lock", !json_flag(entry, "multi_writer"));
 }
@@ -189,6 +198,8 @@ static void add_access(json_t *state, struct manager *m, const json_t *document)
     json_auto_t *defaults = client_list_split(json_text(settings, "default-clients"));
     json_object_set_new(json_object_get(state, "new volumes"), "open_clients",
                         list_open_clients(defaults));
+    json_put_count(json_object_get(state, "new volumes"), "limits_storage",
+                   limits_storage(m, json_text(settings, "default-clients")));
 
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {

@@ -541,6 +541,23 @@ static void ignore_stoppable_jobs(struct space_summary *s, const struct job *for
     }
 }
 
+/* Returns the fraction of the volume's snapshot bytes that a shortage frees, but that stays when a
+ * user empties the trash. */
+static double share_of_shrinks(const struct managed_volume *v)
+{
+    return trash_share_of_snapshots(v, TRASH_ALL) - trash_share_of_snapshots(v, TRASH_BASES);
+}
+
+static void put_back_snapshots(const struct inventory_member *m, double share, struct plan_disk *d)
+{
+    uint64_t bytes = (uint64_t)(share * (double)m->row.snapshot_bytes);
+    for (uint32_t k = 0; k < d->n_shards; k++) {
+        bool is_own = k == shard_index(m);
+        *(is_own ? &d->shard[k].used_bytes : &d->shard[k].others_used_bytes) += bytes;
+        *(is_own ? &d->shard[k].trash_bytes : &d->shard[k].others_trash_bytes) += bytes;
+    }
+}
+
 static void assume_empty_trash(struct space_summary *s)
 {
     for (uint32_t i = 0; i < s->manager->inventory->disks.n; i++) {
@@ -550,6 +567,39 @@ static void assume_empty_trash(struct space_summary *s)
             shard->trash_bytes = shard->others_trash_bytes = shard->trash_regions = 0;
         }
     }
+
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(s->manager, &i));) {
+        double share = share_of_shrinks(v);
+        if (share <= 0)
+            continue;
+        for_each_group(g, v)
+            for (const struct inventory_member *m = group_members(g); m; m = m->next)
+                put_back_snapshots(m, share, &s->disks[m->disk->index]);
+    }
+}
+
+/* Returns the volume whose shrinks keep the most space on the disk, or NULL. A rollback may need
+ * those snapshots of its own volumes, so they do not count. */
+static const struct managed_volume *find_shrunk(const struct manager *m, const struct job *job,
+                                                const struct inventory_node *disk)
+{
+    const struct managed_volume *v, *found = NULL;
+    double most_bytes = 0;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        double share = share_of_shrinks(v), bytes = 0;
+        if (share <= 0 || (job->kind == JOB_ROLLBACK && job_has_volume(job, v)))
+            continue;
+
+        for_each_group(g, v)
+            for (const struct inventory_member *each = group_members(g); each; each = each->next)
+                bytes += each->disk == disk ? share * (double)each->row.snapshot_bytes : 0;
+        if (bytes > most_bytes) {
+            most_bytes = bytes;
+            found = v;
+        }
+    }
+    return found;
 }
 
 /* Returns the share of a job's bytes that one copy of the group stores. */
@@ -632,6 +682,7 @@ struct shortfall admission_check(struct manager *m, const struct job *job)
 
     assume_empty_trash(s);
     lack.is_for_trash = lack.disk && !judge(s, job, true).disk;
+    lack.shrunk = lack.disk ? find_shrunk(m, job, lack.disk) : NULL;
     admission_summary_free(s);
     return !lack.disk && changes_class(job) ? judge_strays(job->needs) : lack;
 }
@@ -734,6 +785,9 @@ struct why admission_explain(struct shortfall lack)
 
     if (lack.is_for_trash)
         why_append(&text, "the trash holds enough space, which `qbd trash empty` frees");
+    else if (lack.shrunk)
+        why_append(&text, "deleting the snapshots that can undo a shrink of %s frees space there",
+                   managed_name(lack.shrunk));
     return text;
 }
 

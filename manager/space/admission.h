@@ -37,6 +37,8 @@ struct shortfall {
     bool is_for_other_jobs; /* The job would fit without the reservations of other jobs. */
     bool is_for_trash;      /* The job would fit if the trash were empty. */
     bool is_for_strays;     /* The disk has yet to get a copy of the volume, and `bytes` is 0. */
+    /* NULL, or a volume whose shrinks keep space on that disk that the job could use. */
+    const struct managed_volume *shrunk;
 };
 
 /* The use of all disks at one moment. It is valid until the caller returns to the loop. */

@@ -28,8 +28,26 @@ static bool admits_host(const struct book *book, const char *list, const char *h
     return false;
 }
 
+static bool names_writer(const char *element, const char *name)
+{
+    struct in6_addr address;
+    if (client_element_kind(element) == ELEMENT_NAME)
+        return strcmp(element, name) == 0;
+    if (client_element_kind(element) == ELEMENT_PSK)
+        return strcmp(element, name) == 0 || strcmp(element + strlen(CLIENT_PSK), name) == 0;
+    if (!client_ip_parse(name, &address) || !client_list_has_address(element, &address))
+        return false;
+
+    /* A network has a single address if it lacks the neighbor that differs in the last bit. */
+    address.s6_addr[15] ^= 1;
+    return !client_list_has_address(element, &address);
+}
+
 static void add(struct forecast *f, const char *name, bool is_excluded, bool lacks_tls)
 {
+    for (size_t i = 0; is_excluded && i < json_array_size(f->wanted.removed); i++)
+        is_excluded = !names_writer(json_text_at(f->wanted.removed, i), name);
+
     bool is_stopped = f->wanted.is_read_only || (lacks_tls && f->wanted.requires_tls);
     enum protection_right right = is_excluded  ? RIGHT_FENCED
                                   : is_stopped ? RIGHT_STOPPED

@@ -13,6 +13,9 @@ struct write_access {
     const char *clients; /* See base/proto/client_list.h. */
     bool is_read_only;
     bool requires_tls;
+    /* NULL, or the elements that a request removes. The fence of a writer whose own name or exact
+     * address is among them is intended, and does not count. */
+    const json_t *removed;
 };
 
 /* The result lives as long as the label. */

@@ -180,26 +180,28 @@ static bool asks_to_accept(const struct alteration *a)
     return json_object_get(a->op.rq->query, "accept");
 }
 
-/* A request that removes elements names the clients that it fences. One that adds a name can
- * exclude the writers that have needed no element, but is refused if one of them is attached. */
+/* A removed element such as `all` names no writer. A request that adds a name can exclude the
+ * writers that have needed no element, but is refused if one of them is attached. */
 static bool may_fence_in_passing(const struct alteration *a, const struct label *label)
 {
     bool is_attached = label_next_attachment(label, &(struct host_token){0});
-    return a->clients || (a->add_clients && !a->remove_clients && !is_attached);
+    return a->clients || a->remove_clients || (a->add_clients && !is_attached);
 }
 
 /* Checks the writers that an edit cuts off, and remembers them for the event. */
 static int check_writers(struct change *c, const struct label *before, const struct label *after)
 {
     struct alteration *a = c->user;
-    struct writers_cut_off cut =
-        writers_compare(c->group->volume, before, writers_access_of(a->op.manager, after));
+    struct write_access access = writers_access_of(a->op.manager, after);
+    struct writers_cut_off cut = writers_compare(c->group->volume, before, access);
 
-    bool needs_consent = *cut.fenced.text && asks_to_accept(a) && may_fence_in_passing(a, before);
-    if (needs_consent && strcmp(cut.fenced.text, a->accepted_fence.text) != 0)
+    access.removed = a->remove_clients;
+    struct why unnamed = writers_compare(c->group->volume, before, access).fenced;
+    bool needs_consent = *unnamed.text && asks_to_accept(a) && may_fence_in_passing(a, before);
+    if (needs_consent && strcmp(unnamed.text, a->accepted_fence.text) != 0)
         return change_refuse(
             c, -EBADE, "its writers have just changed, and the list would now fence %s; try again",
-            cut.fenced.text);
+            unnamed.text);
 
     /* An attempt that finds the work of an earlier one cuts off no writer. */
     if (*cut.fenced.text || *cut.stopped.text)
@@ -317,7 +319,7 @@ static void reply_altered(struct operation *op)
     json_t *volume = overview_volume(&v, op->volume);
     json_object_set_new(volume, "warnings", overview_warnings(&v, op->volume, op->rq->body));
 
-    shrink_describe(&a->shrinking, op->rq, volume);
+    shrink_describe(&a->shrinking, op, volume);
     referrers_warn(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
     if (a->sector_bytes)
         warn_of_sector_size(json_object_get(volume, "warnings"));
@@ -555,6 +557,7 @@ static struct write_access foresee_access(const struct alteration *a,
     struct write_access access = writers_access_of(a->op.manager, &label);
     text_set(list, access.clients, LABEL_CLIENTS_BYTES);
     access.clients = list;
+    access.removed = a->remove_clients;
 
     /* The caller need not decide about a list that the edit will refuse. */
     if (may_fence_in_passing(a, &label) && edit_list(a, &label, list, &(struct why){0}) < 0)
@@ -651,7 +654,10 @@ static void begin_alteration(struct operation *op)
     group_follow_reports(&v->first);
     if (a->shrink)
         shrink_plan(&a->shrinking, v);
-    op->change.needs_snapshots = a->shrinking.snapshot.verb == TABLE_SNAPSHOT;
+
+    /* The reply to a growth names the snapshot of an earlier shrink. */
+    bool grows = (uint64_t)a->size_bytes / BLOCK_SIZE > v->first.membership.size_blocks;
+    op->change.needs_snapshots = grows || a->shrinking.snapshot.verb == TABLE_SNAPSHOT;
 
     if (!check_hosts(a) || !check_room_in_class(a) || !check_proposal(a))
         return;

@@ -66,6 +66,8 @@ void shrink_edit(struct shrink *s, struct change *c, const struct membership *co
                  struct membership *wanted)
 {
     bool has_snapshot = s->snapshot.verb == TABLE_SNAPSHOT;
+    if (wanted->size_blocks > committed->size_blocks)
+        s->grown_from_blocks = committed->size_blocks;
 
     /* The size may be the work of an earlier attempt whose reply was lost, or of another
      * request. */
@@ -102,15 +104,37 @@ void shrink_note(const struct shrink *s, struct why *note)
         why_append(note, "the shrink is final, because %s", s->obstacle.text);
 }
 
-void shrink_describe(const struct shrink *s, const struct api_request *rq, json_t *volume)
+/* A volume that has its former size again looks restored, although the range reads as zeroes. */
+static void warn_of_growth(const struct managed_volume *v, uint64_t from_blocks, json_t *warnings)
 {
+    for (unsigned i = table_n_rows(v->snapshots); i-- > 0;) {
+        const struct snapshot_row *row = &v->snapshots->row[i];
+        if (row->state != SNAPSHOT_LIVE || !shrink_undo_owns(row) ||
+            row->size_blocks <= from_blocks)
+            continue;
+
+        struct why text;
+        why_set(&text,
+                "a growth does not undo a shrink, and the new range reads as zeroes; to return to "
+                "the data from before the shrink, " DO_ROLL_BACK,
+                managed_name(v), row->name);
+        json_array_append_new(warnings, json_string(remedy_as_commands(text.text).text));
+        return;
+    }
+}
+
+void shrink_describe(const struct shrink *s, const struct operation *op, json_t *volume)
+{
+    if (s->grown_from_blocks)
+        warn_of_growth(op->volume, s->grown_from_blocks, json_object_get(volume, "warnings"));
+
     if (can_be_undone(s))
         json_object_set_new(volume, "undo",
                             json_pack("{ss sI}", "snapshot", s->snapshot.name, "keep_seconds",
                                       (json_int_t)s->keep_s));
 
     /* A caller who has accepted the reductions knows this already. */
-    if (is_final(s) && !json_object_get(rq->query, "accept"))
+    if (is_final(s) && !json_object_get(op->rq->query, "accept"))
         json_array_append_new(json_object_get(volume, "warnings"),
                               json_sprintf("the shrink is final, because %s", s->obstacle.text));
 }

@@ -6,12 +6,13 @@
 
 #include "manager/routes/routes.h"
 
-/* A zeroed struct takes no snapshot, and says nothing. */
+/* A zeroed struct takes no snapshot. */
 struct shrink {
     struct table_change snapshot; /* Its verb is TABLE_KEEP if there is none. */
     uint32_t keep_s;
-    struct why obstacle; /* Why the shrink is final, or "". */
-    bool is_ordered;     /* A command of this request has the smaller size. */
+    struct why obstacle;        /* Why the shrink is final, or "". */
+    bool is_ordered;            /* A command of this request has the smaller size. */
+    uint64_t grown_from_blocks; /* The size before a growth by this request, or 0. */
 };
 
 /* Decides once for all attempts, so that the caller's consent covers them. The disks of the volume
@@ -23,6 +24,6 @@ void shrink_edit(struct shrink *s, struct change *c, const struct membership *co
 
 /* These functions add the outcome to the note of an event, and to a Volume (openapi.json). */
 void shrink_note(const struct shrink *s, struct why *note);
-void shrink_describe(const struct shrink *s, const struct api_request *rq, json_t *volume);
+void shrink_describe(const struct shrink *s, const struct operation *op, json_t *volume);
 
 #endif

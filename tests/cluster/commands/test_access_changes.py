@@ -57,6 +57,11 @@ def client_without_a_token(t, a):
     refused(a.qbd("volume", "set", "vm", "clients", "other", check=False), "fences app")
     client.pwrite(b"z" * 4096, 0)
 
+    a.qbd("volume", "set", "vm", "clients", "all")
+    refused(a.qbd("volume", "disallow", "vm", "all", check=False), "fences app")
+    client.pwrite(b"z" * 4096, 0)
+    a.qbd("volume", "set", "vm", "clients", "app")
+
     # These commands name their client, so they do not even ask on a terminal.
     for verb, element in ("allow", "all"), ("disallow", "all"), ("disallow", "app"):
         a.on_terminal("n\n", "volume", verb, "vm", element).check_returncode()

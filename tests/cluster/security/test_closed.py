@@ -75,7 +75,7 @@ def one_command(a, b, guest):
     for element in "all", "guest":
         a.qbd("volume", "allow", "vol1", element)
         client = writer(secure(b, "vol1", guest))
-        a.qbd("volume", "disallow", "vol1", element)
+        a.qbd("volume", "disallow", "vol1", element, "--yes")
         wait_until("the client is disconnected", lambda: has_ended(client))
     refused(a.qbd("volume", "disallow", "vol1", "guest", check=False), "has no element guest")
     for client in own, *plain:

@@ -15,6 +15,15 @@ def snapshots(a):
     return a.json("snapshot", "list", "db")
 
 
+def flatten_ends_the_undo(a):
+    a.qbd("volume", "clone", "db", "copy")
+    a.qbd("volume", "resize", "copy", "2M", "--shrink", "--yes")
+    refused(a.qbd("volume", "flatten", "copy", check=False), "makes the shrink final")
+    require(len(a.json("snapshot", "list", "copy")) == 1, "a refused flatten has ended the undo")
+    a.qbd("volume", "flatten", "copy", "--yes")
+    require(a.json("snapshot", "list", "copy") == [], "the flatten has kept the snapshot")
+
+
 def scenario(t):
     a, image, after = Host(t, "a"), Path(t.path("image.raw")), Path(t.path("after.raw"))
     a.init()
@@ -26,7 +35,7 @@ def scenario(t):
     require(snapshots(a) == [], "an import or a refused shrink has left a snapshot")
 
     result = a.qbd(*SHRINK, "--yes")
-    undo = re.search(r"run: qbd (volume rollback db@\S+)", result.stdout)
+    undo = re.search(r"\nTo undo .* run: qbd (volume rollback db@\S+)", result.stdout)
     require(undo and "final" not in result.stderr, result)
 
     a.qbd("cluster", "stop")
@@ -35,6 +44,8 @@ def scenario(t):
     a.qbd(*undo[1].split(), "--yes")
     a.qbd("volume", "export", "db", after)
     require(after.read_bytes() == image.read_bytes(), "the undo has not restored the volume")
+
+    flatten_ends_the_undo(a)
 
     kept = snapshots(a)
     a.qbd("cluster", "set", "keep-trash", "0s")

@@ -152,6 +152,32 @@ TEST(a_refusal_says_that_the_trash_is_in_the_way)
     expect_words(reserve(create(DRAFT "new"), 60, false), "qbd trash empty");
 }
 
+/* Returns the name of the snapshot that keeps the volume's data. */
+static const char *shrink_away(uint64_t id)
+{
+    const json_t *reply = ask("PATCH " VOLUME " {'size_bytes':4096,'shrink':true}", id);
+    pass_s(20);
+    return json_text(json_object_get(reply, "undo"), "snapshot");
+}
+
+TEST(a_refusal_does_not_take_a_shrink_for_the_trash)
+{
+    shrink_away(create_filled("old", 50));
+    const char *message = reserve(create(DRAFT "new"), 60, false);
+    expect_words(message, "can undo a shrink of old");
+    assert_null(strstr(message, "trash"));
+}
+
+TEST(an_undo_does_not_count_its_own_snapshot_as_free)
+{
+    uint64_t id = create_filled("data", 49);
+    ask("POST " VOLUME "/rollback {'snapshot':'%s'}", id, shrink_away(id));
+    pass_s(20);
+
+    const json_t *rollback = json_object_get(ask("GET " VOLUME "/rollback", id), "rollback");
+    expect_words(json_text(rollback, "message"), "at least 95 % full)");
+}
+
 TEST(a_dead_job_loses_its_reservation)
 {
     uint64_t first = create(DRAFT "a"), second = create(DRAFT "b");

@@ -160,7 +160,7 @@ static struct why advise_undo(const struct invocation *in, const json_t *volume)
     const json_t *undo = json_object_get(volume, "undo");
     struct why advice = {""};
     if (undo)
-        why_set(&advice, "\nTo undo the shrink within %s, run: %s",
+        why_set(&advice, "To undo the shrink within %s, run: %s",
                 units_duration(json_count(undo, "keep_seconds") * NS_PER_S).s,
                 cluster_command(&in->cluster, "qbd volume rollback %s@%s", in->argument[0],
                                 json_text(undo, "snapshot"))
@@ -224,8 +224,10 @@ static int try_resize(struct invocation *in)
     bytes = max_u64(bytes, json_count(volume, "size_bytes")); /* A code needs whole stripes. */
     if (volume && in->option[VERB_WAIT] && await_growth(in, volume, bytes) < 0)
         return -1;
-    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)%s", name, units_size(bytes).s,
-                         bytes, advise_undo(in, volume).text);
+
+    struct why undo = advise_undo(in, volume);
+    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)%s%s", name, units_size(bytes).s,
+                         bytes, *undo.text ? "\n" : "", undo.text);
 }
 
 #define RESIZE_ATTEMPTS 100u
@@ -435,9 +437,12 @@ static json_t *begin_flatten(struct invocation *in, json_t *volume)
         has_undo |=
             snapshot_kind_parse(json_text(json_array_get(snapshots, i), "kind")) == KIND_SHRINK;
 
+    /* The data that a shrink has cut off goes at once, so a warning would come too late. */
+    const struct reduction_options needs_yes = {.names_nothing = true};
     json_t *body = json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL);
     if (has_undo)
-        return reduction_call(in, NULL, "POST", body, "/v1/volumes/%s/flatten", id_of(volume));
+        return reduction_call(in, &needs_yes, "POST", body, "/v1/volumes/%s/flatten",
+                              id_of(volume));
     return verb_call(in, "POST", body, "/v1/volumes/%s/flatten", id_of(volume));
 }
 
@@ -553,8 +558,9 @@ static const struct verb volume_verbs[] = {
                 "  psk:NAME            A pre-shared key\n"
                 "  storage:listed      No client; unlisted storage hosts may not write"},
     {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
-     .options = {VERB_JSON},
-     .details = "The clients that the list no longer admits are disconnected."},
+     .options = {VERB_JSON, VERB_YES},
+     .details = "The clients that the list no longer admits are disconnected. The command asks "
+                "before it fences a writer that ELEMENT does not name, as with all or a network."},
     {"import", "FILE NAME", "Create a volume from a disk image", import_volume,
      .property_trait = PROPERTY_AT_CREATION,
      .options = {VERB_FORMAT, VERB_FOLLOW_BACKING, VERB_ALLOW_SHORT, VERB_SIZE, VERB_QUIET,

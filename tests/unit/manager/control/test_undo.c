@@ -104,6 +104,21 @@ TEST(a_growth_shows_zeroes_beside_the_snapshot)
     expect_undo(undo, 2 * SIM_MIB);
 }
 
+static const char *warnings_of_growth(uint64_t bytes)
+{
+    json_t *reply = ask("PATCH " VOLUME " {'size_bytes':%" PRIu64 "}", db, bytes);
+    return json_dumps(json_object_get(reply, "warnings"), 0);
+}
+
+TEST(a_growth_into_the_removed_range_names_the_undo)
+{
+    replace_db(3 * SIM_MIB, "");
+    const char *command = TEXT("`qbd volume rollback db@%s`", undo_of(shrink_to(SIM_MIB)));
+    assert_non_null(strstr(warnings_of_growth(2 * SIM_MIB), command));
+    assert_non_null(strstr(warnings_of_growth(3 * SIM_MIB), command));
+    assert_null(strstr(warnings_of_growth(4 * SIM_MIB), "rollback"));
+}
+
 static bool is_sent(void *request)
 {
     return ((struct api_request *)request)->op->change.in_doubt;

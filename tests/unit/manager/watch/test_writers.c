@@ -86,6 +86,18 @@ TEST(a_request_that_names_its_client_needs_no_consent)
     assert_true(has_event("changed volume db: no longer admits h1; this fences h1"));
 }
 
+TEST(a_network_names_a_writer_only_if_it_has_one_address)
+{
+    set("'clients':[" NETWORK "]");
+    connect_client("fe1", "db");
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    assert_string_equal(preview("'remove_clients':[" NETWORK "]"),
+                        "writer_fenced: fences " RIG_TOOL " (volume db)");
+
+    set("'clients':['plain:" RIG_TOOL "/32']");
+    ask("PATCH " VOLUME "?accept=none {'remove_clients':['plain:" RIG_TOOL "/32']}", db);
+}
+
 TEST(a_host_that_needs_no_element_is_not_fenced)
 {
     attach("h1");
@@ -180,6 +192,18 @@ TEST(only_a_file_widens_access_in_passing)
     assert_string_equal(
         plan("'settings':{'default-clients':'all'}"),
         "wider_access: admits all clients that have a certificate or a key (new volumes)");
+}
+
+TEST(a_file_that_ends_the_limit_on_storage_hosts_widens_access)
+{
+    set("'clients':['storage:listed']");
+    assert_string_equal(plan_for_db("'clients':['storage:listed','app']"), "");
+    assert_string_equal(plan_for_db("'clients':[]"),
+                        "wider_access: lets all storage hosts write (volume db)");
+    assert_string_equal(plan_for_db("'clients':['app']"), plan_for_db("'clients':[]"));
+
+    set("'clients':['storage:listed','all']");
+    assert_string_equal(plan_for_db("'clients':[]"), "");
 }
 
 TEST(an_export_does_not_pause_the_backups_again)
