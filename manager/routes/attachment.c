@@ -8,6 +8,7 @@
 #include "base/rpc/principal.h"
 #include "manager/space/admission.h"
 #include "manager/routes/routes.h"
+#include "manager/watch/writers.h"
 
 #define TOKEN_TEXT_BYTES 17
 
@@ -429,16 +430,6 @@ static int detach(struct change *c, struct membership *m)
 
 /* ---- a new list of clients ---- */
 
-bool attachment_list_lets_write(const struct book *book, const char *list, const char *host)
-{
-    struct node n;
-    bool is_storage = false;
-    for (uint32_t cursor = 0; !is_storage && book_next(book, ROLE_FRONTEND, &cursor, &n);)
-        is_storage = strcmp(n.host, host) == 0;
-    return client_list_has(list, CLIENT_ALL) || client_list_has(list, host) ||
-           (is_storage && !principal_list_limits_storage(book, list));
-}
-
 /* Returns true if the old list had writers, and the new one keeps none of them. */
 static bool replaces_all_writers(const struct book *book, const char *from, const char *to)
 {
@@ -456,7 +447,7 @@ static bool replaces_all_writers(const struct book *book, const char *from, cons
         const char *name = json_string_value(element);
         if (client_element_kind(name) == ELEMENT_STORAGE_LIMIT)
             continue;
-        if (attachment_list_lets_write(book, to, name))
+        if (writers_list_admits(book, to, name))
             return false;
         had_writer = true;
     }
@@ -474,9 +465,9 @@ int attachment_set_clients(struct change *c, struct label *l, const char *list, 
 
     for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
         /* A host that may write by the old list, but not by the new one, is fenced. */
-        bool was_listed = t.admits ? client_list_has(old, t.host)
-                                   : attachment_list_lets_write(m->book, old, t.host);
-        if (!was_listed || attachment_list_lets_write(m->book, list, t.host))
+        bool was_listed =
+            t.admits ? client_list_has(old, t.host) : writers_list_admits(m->book, old, t.host);
+        if (!was_listed || writers_list_admits(m->book, list, t.host))
             continue;
 
         if (only_adds)

@@ -114,7 +114,6 @@ bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL
  * place in it. With `only_adds`, it refuses to fence. Returns 0 or a refusal of the change. */
 MUST_USE int attachment_set_clients(struct change *c, struct label *label, const char *list,
                                     bool only_adds);
-bool attachment_list_lets_write(const struct book *book, const char *list, const char *host);
 /* Returns true if the disk may be removed. Otherwise it ends the request, or gives up the moves to
  * a disk that has failed, and continues with `again` later. */
 bool disks_prepare_removal(struct operation *op, const struct inventory_node *disk,

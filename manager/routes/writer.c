@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* What the requests of operators do to the writer's lock (docs/internals/writer-lock.md). */
 #include "manager/routes/routes.h"
+#include "manager/watch/writers.h"
 
 #include "base/rpc/principal.h"
 
@@ -37,7 +38,7 @@ void writer_follow_list(struct change *c, struct label *label, const char *list)
     struct writer_name name = principal_writer_name(book, label, &lock.writer);
     bool is_removed = writer_is_listed(&lock.writer, label_clients(label)) &&
                       !writer_is_listed(&lock.writer, list) &&
-                      !attachment_list_lets_write(book, list, name.s);
+                      !writers_list_admits(book, list, name.s);
     if (is_removed)
         writer_lock_bar(label, &lock.writer);
 }
@@ -53,7 +54,7 @@ json_t *writer_allow(const struct book *book, struct label *label, json_t *eleme
 
         /* A list that names a storage host would exclude the other storage hosts. */
         bool only_unbars = writer_lock_unbar(label, &writer) &&
-                           attachment_list_lets_write(book, label_clients(label), text);
+                           writers_list_admits(book, label_clients(label), text);
         if (!only_unbars)
             json_array_append(to_add, element);
     }

@@ -15,7 +15,7 @@ struct forecast {
     json_t *writers; /* The result. */
 };
 
-static bool admits_host(const struct book *book, const char *list, const char *host)
+bool writers_list_admits(const struct book *book, const char *list, const char *host)
 {
     if (client_list_has(list, CLIENT_ALL) || client_list_has(list, host))
         return true;
@@ -62,9 +62,10 @@ static void add_attached_host(struct forecast *f, const struct host_token *t)
 {
     /* A host that an operator has attached depends on the list only if the list names it. */
     bool depends_on_list = t->admits ? client_list_has(f->present_list, t->host)
-                                     : admits_host(f->book, f->present_list, t->host);
+                                     : writers_list_admits(f->book, f->present_list, t->host);
 
-    add(f, t->host, depends_on_list && !admits_host(f->book, f->wanted.clients, t->host), false);
+    add(f, t->host, depends_on_list && !writers_list_admits(f->book, f->wanted.clients, t->host),
+        false);
 }
 
 static bool has_names(const char *list)
@@ -86,7 +87,7 @@ static void add_plain_client(struct forecast *f, const char *name, const struct 
 static bool admits_lock_holder(const struct book *book, const char *list, const struct writer *w,
                                const char *name)
 {
-    return writer_is_listed(w, list) || admits_host(book, list, name);
+    return writer_is_listed(w, list) || writers_list_admits(book, list, name);
 }
 
 static void add_lock_holder(struct forecast *f, const struct writer *w, const char *name)
@@ -107,7 +108,7 @@ static bool admits_credential(const struct book *book, const char *list, const c
 {
     struct why key;
     why_set(&key, CLIENT_PSK "%s", name);
-    return admits_host(book, list, name) || client_list_has(list, key.text);
+    return writers_list_admits(book, list, name) || client_list_has(list, key.text);
 }
 
 static void add_connected_client(struct forecast *f, const struct remote_client *c)

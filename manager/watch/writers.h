@@ -18,6 +18,9 @@ struct write_access {
     const json_t *removed;
 };
 
+/* Returns true if this list of clients lets the host write. */
+bool writers_list_admits(const struct book *book, const char *list, const char *host);
+
 /* The result lives as long as the label. */
 struct write_access writers_access_of(const struct manager *m, const struct label *label);
 

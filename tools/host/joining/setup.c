@@ -131,7 +131,7 @@ static int check_disk_not_removed(const struct host *h, const struct node *disk,
     if (!is_removed)
         return 0;
     return why_set(why,
-                   "the disk %s was removed from the cluster; to use it here with its data, run "
+                   "the disk %s was removed from the cluster; to use it here again, run "
                    "qbd disk adopt with its drive or directory",
                    disk->name);
 }
