@@ -133,7 +133,7 @@ EXPORTS = [
 # The parties for which an option succeeds, with the snapshot db@s if it takes a name.
 NBD_OPTIONS = [
     (LISTED, "EXPORT_NAME INFO GO LIST LIST_META_CONTEXT SET_META_CONTEXT"),
-    (EVERYONE - REFUSED_BY_TLS, "ABORT STRUCTURED_REPLY EXTENDED_HEADERS"),
+    (EVERYONE - REFUSED_BY_TLS, "ABORT STRUCTURED_REPLY EXTENDED_HEADERS QBD_BOOT"),
     (WITHOUT_CERTIFICATE, "STARTTLS"),  # The other parties already use TLS.
     (HOSTS, "QBD_MANAGERS"),
     (NOBODY, "PEEK_EXPORT"),
@@ -392,6 +392,7 @@ def negotiate(s, option, export=""):
     name = struct.pack(">I", len(export)) + export.encode()
     query = name + struct.pack(">II", 1, 21) + b"qemu:dirty-bitmap:old"
     data = {"EXPORT_NAME": export.encode(), "INFO": name + bytes(2), "GO": name + bytes(2)}
+    data["QBD_BOOT"] = struct.pack(">II", 1, 1)
     data = query if "META" in option else data.get(option, b"")
     s.sendall(b"IHAVEOPT" + struct.pack(">II", OPTIONS[option], len(data)) + data)
     if option == "EXPORT_NAME":
