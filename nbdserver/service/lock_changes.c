@@ -137,10 +137,9 @@ void lock_changes_follow(struct served_volume *sv, const struct label *from)
                      (to->attached_to[0] && !from->attached_to[0]);
     bool has_passed = writer_lock_may_exclude(from, to);
 
-    /* A machine that has left earlier may be the target of this migration. */
-    bool admits_target =
-        to->attached_to[0] && label_is(to, IS_LOCKED) && !label_is(from, IS_LOCKED);
-    if (was_given || admits_target)
+    /* Only a command gives the next lock, maybe to the machine that has left. It must stay. */
+    bool is_host_alone = to->attached_to[0] && !label_is(to, IS_LOCKED);
+    if (is_host_alone || !writer_lock_applies(to))
         sv->departure = (struct departure){0};
 
     list_for_each(n, &sv->admissions) {

@@ -77,6 +77,23 @@ def migrate(desk, source, target, is_idle, is_canceled):
     guest.quit()
 
 
+def there_and_back(desk, client, host):
+    say(f"a guest returns to {client.name}")
+    desk.qbd("volume", "create", "back", "16M", "--replicas", "1")
+    guest = client.start("back")
+    for source, target in (client, host), (host, client):
+        port = next(PORTS)
+        require(guest.writes(), "the source cannot write")
+        new = begin(desk, "back", source, target, port)
+        require(not new.refusal, f"the target cannot open the volume: {new.refusal}")
+        guest.migrate(new, port, False)
+        guest.quit()
+        end(desk, "back", target, source)
+        guest = new
+    require(guest.writes(), "the guest cannot write")
+    guest.quit()
+
+
 def scenario(t):
     make_switch()
     a, b, c, d = (make_host(t, number) for number in range(1, 5))
@@ -87,6 +104,7 @@ def scenario(t):
     targets = Hypervisor(t, b), Hypervisor(t, d, b)
     for case in itertools.product(sources, targets, (True, False), (True, False)):
         migrate(a, *case)
+    there_and_back(a, sources[1], sources[0])
 
 
 enter_network()
