@@ -9,7 +9,7 @@ endif()
 
 set(shared
   base/util/file base/util/must base/util/parse base/util/why base/input/json_stream
-  base/input/secret base/io/error
+  base/input/secret base/io/error base/redact/redact
   tools/lib/common/clock tools/lib/common/command tools/lib/common/distro
   tools/lib/transfer/digest tools/lib/transfer/region tools/lib/transfer/s3_xml
   tools/lib/transfer/target_dir tools/lib/transfer/target_s3 tools/lib/transfer/target_timeout
