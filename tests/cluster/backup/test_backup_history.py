@@ -49,7 +49,7 @@ def rewritten_volumes(r):
     r.back_up("clone")
     r.c.tool("volume", "resize", "clone", "8M", "--shrink", "--yes")
     r.c.tool("volume", "resize", "clone", "16M")
-    r.c.tool("volume", "flatten", "clone")
+    r.c.tool("volume", "flatten", "clone", "--yes")
     require(r.back_up("clone")["parent"], "a flatten has caused a full backup")
 
 
