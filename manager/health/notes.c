@@ -4,7 +4,6 @@
 
 #include <stdarg.h>
 
-#include "base/proto/permit.h"
 #include "base/rpc/principal.h"
 
 /* An empty message adds no note. */
@@ -150,13 +149,11 @@ static struct advice name_hosts(json_t *hosts)
 static void note_attachments(json_t *notes, const struct health_input *in, const struct totals *t)
 {
     if (t->migrating.example)
-        add_note(
-            notes, "attached_twice",
-            "exclusive volumes that two machines can write to: %" PRIu64
-            ", such as %s; unless its guest is migrating, detach %s that does not run the guest",
-            t->migrating.n, t->migrating.example->name,
-            label_is(t->migrating.example, IS_LOCKED) ? "(with --host) the machine"
-                                                      : "it on the host");
+        add_note(notes, "attached_twice",
+                 "exclusive volumes that two machines can write to: %" PRIu64
+                 ", such as %s; unless its guest is migrating, detach it from the machine that "
+                 "does not run the guest",
+                 t->migrating.n, t->migrating.example->name);
 
     if (t->n_unfenced > 0)
         add_note(notes, "cannot_be_fenced",

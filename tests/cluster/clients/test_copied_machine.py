@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 from guests import Guest
-from hosts import Host, enter_network, ip, make_host, make_switch, refused
+from hosts import enter_network, ip, make_host, make_switch, refused
 from qbdtest import main, require, run, say, wait_until
 
 
