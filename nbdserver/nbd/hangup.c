@@ -44,7 +44,10 @@ struct signs_of_life nbd_client_probe(const struct export_client *client)
     /* A proxy or a dead client's standby would answer TCP's probes. But a front end sends a ping
      * only after the reply to the last one, so each ping proves life after the one before it. */
     uint64_t heard_ns = c->paused ? io_now(c->server->reactor) : c->conn->received_ns;
-    return (struct signs_of_life){heard_ns, c->alive_ns};
+
+    /* A standby may open its connection long after its remote client has died. */
+    bool is_proven = client->is_local || c->pinged_ns != c->alive_ns;
+    return (struct signs_of_life){heard_ns, is_proven ? c->alive_ns : 0};
 }
 
 /* A paused connection is not read, so only this timer notices that its client has hung up. */

@@ -56,7 +56,7 @@ struct relay_client {
     /* It tells the holder that a remote writer still answers. */
     struct export_request ping;
     bool is_pinging;
-    uint64_t pinged_ns; /* When the last ping was answered. */
+    uint64_t pinged_ns; /* When the link came up, or the last ping was answered. */
 };
 
 static void client_pump(struct relay_client *rc);
@@ -208,7 +208,7 @@ static void on_link_up(struct nbd_link *l)
     take_properties(rc->relay, l);
     take_name(rc->relay, l);
     rc->name.ticket = l->ticket;
-    rc->progress_ns = io_now(l->reactor);
+    rc->progress_ns = rc->pinged_ns = io_now(l->reactor);
 
     /* C5: check the client only now, after its admission. Dropping it calls client_pump(), which
      * must not free `rc` yet. */

@@ -151,7 +151,7 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
     uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, omitted[ENTRY_MAX_BLOCKS / 64] = {0};
     uint64_t pos =
         model.pos + (how == AHEAD_OF_ALL_LOGS || (model.ahead_if_full && m->u.blocks.most == 0));
-    uint64_t birth[ENTRY_MAX_BLOCKS] = {0};
+    uint64_t birth[ENTRY_MAX_BLOCKS] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
         uint64_t block = m->u.blocks.block + i;
@@ -163,11 +163,15 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
             b->data[bytes + 100] ^= 1;
         if (fill == 0)
             bit_set(zero, i);
+        else if (how == DAMAGED)
+            bit_set(bad, i);
         else if (!bit_get(m->u.blocks.want, i) || birth[i] <= m->u.blocks.since ||
                  (bytes == m->u.blocks.most * BLOCK_SIZE && how != TOO_MUCH))
             bit_set(omitted, i);
         else
             bytes += BLOCK_SIZE;
+        if (bit_get(bad, i))
+            birth[i] = crc[i] = 0;
     }
     model.sent_blocks += bytes / BLOCK_SIZE;
     struct msg r = {.type = MSG_BLOCKS_REPLY,
@@ -179,7 +183,7 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
                                        .birth = birth,
                                        .crc = crc,
                                        .zero = zero,
-                                       .bad = none,
+                                       .bad = bad,
                                        .lost = none,
                                        .omitted = omitted,
                                        .payload_len = bytes}};

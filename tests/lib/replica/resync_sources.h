@@ -21,6 +21,7 @@ enum {
     OTHER_RANGE,
     TOO_MUCH,
     TOO_OLD_BLOCKS,
+    DAMAGED,
     AHEAD_OF_ALL_LOGS
 };
 

@@ -10,6 +10,7 @@
 #include <jansson.h>
 #include <limits.h>
 #include "base/util/crc32c.h"
+#include "base/util/mark.h"
 #include "replica/admin/drop.h"
 #include "replica/admin/status.h"
 #include "replica/resync/behind.h"
@@ -491,6 +492,30 @@ TEST(wrong_blocks_are_asked_elsewhere)
             rr_free(rr);
         }
     }
+}
+
+static uint64_t count_mark(const char *name)
+{
+    uint64_t n = 0;
+    for (size_t i = 0; i < mark_count(); i++)
+        n += strcmp(mark_first()[i].name, name) == 0 ? mark_first()[i].count : 0;
+    return n;
+}
+
+/* The simulator needs thousands of seeds to meet this case. */
+TEST(a_report_of_damage_is_forgotten_when_newer_blocks_are_needed)
+{
+    struct rr *rr = left_behind(180);
+    model.source[1].how = DAMAGED;
+    model.source[1].wrong = CHUNKS;
+    model.source[2].how = TOO_OLD_BLOCKS;
+    model.source[2].wrong = CHUNKS;
+    with_sources(rr);
+    tell_target(rr);
+
+    expect_complete(rr);
+    assert_true(count_mark("resync: damaged at sources, as of before the damage here") > 0);
+    rr_free(rr);
 }
 
 /* Only a source that was lost afterwards knew that the slot of its blocks is committed. */
