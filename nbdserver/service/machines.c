@@ -198,7 +198,7 @@ static enum seat_verdict judge_rivals(const struct admission *a, const struct se
 
         bool by_address = rival->boot == 0 || rival->boot == c->boot;
         struct signs_of_life signs = find_signs(a->volume, rival, by_address);
-        if (signs.alive_ns > a->joined_ns + PROOF_MARGIN_NS)
+        if (signs.alive_ns > max_u64(a->joined_ns, a->rival_heard_ns) + PROOF_MARGIN_NS)
             return SEAT_IS_TAKEN;
         if (!is_silent_since(a->volume, signs.heard_ns))
             verdict = SEAT_IS_IN_DOUBT;
@@ -276,6 +276,13 @@ enum seat_verdict machines_seat(struct admission *a)
     enum seat_verdict verdict = judge(a, &seat);
     if (verdict != SEAT_IS_OWN && !volume_has_lease(sv->volume))
         return SEAT_IS_IN_DOUBT;
+
+    /* B2: TCP takes the delayed bytes of a dead machine for an answer, so only a later one counts.
+     */
+    if (verdict == SEAT_IS_TAKEN && !seat.is_token && a->rival_heard_ns < a->joined_ns) {
+        a->rival_heard_ns = now_ns(sv);
+        verdict = SEAT_IS_IN_DOUBT;
+    }
 
     if (verdict == SEAT_IS_TAKEN || verdict == SEAT_IS_LOST)
         note_conflict(sv, a->client, &seat);

@@ -125,6 +125,7 @@ struct admission {
     struct found_group found; /* Its group is 0 until the volume is found. */
     struct served_volume *volume;
     uint64_t joined_ns;
+    uint64_t rival_heard_ns;  /* When the lock's owner first answered after that, or 0 (B2). */
     uint64_t barrier_session; /* The session in which it has retired relay connections, or 0. */
     bool is_claimant;         /* It is admitted for writing, and has a claim. */
     bool was_given_lock;      /* A command has given it the lock, which counts as a write (L5). */
