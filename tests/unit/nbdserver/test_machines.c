@@ -5,6 +5,8 @@
 
 #include "base/proto/writer_lock.h"
 #include "base/util/must.h"
+#include "nbdserver/nbd/conn_internal.h"
+#include "nbdserver/service/served.h"
 #include "tests/lib/nbdserver/client_rig.h"
 #include "tests/sim/workload/client_host.h"
 
@@ -191,31 +193,34 @@ TEST(the_recorded_boot_gets_time_to_connect_after_a_failover)
     shut_down(copy);
 }
 
+/* Returns true when the holder knows of a new boot that has yet to select its export. */
+static bool has_named_new_boot(void *unused)
+{
+    list_for_each(n, &daemon_named("fe1")->frontend->service->nbd.connections)
+        if (container_of(n, struct nbd_conn, link)->agreed.standing == BOOT_IS_NEW)
+            return true;
+    return false;
+}
+
 TEST(a_delayed_handshake_of_an_ended_boot_takes_nothing_over)
 {
     uint64_t token = attach("'host':'app'");
-    struct client_host *first = boot(A, 1, token), *ended = boot(B, 2, token);
+    struct client_host *ended = boot(B, 1, token);
     enter("fe1", "db+ro");
-    mount(first);
-    set_links(A, true);
 
-    /* The second boot waits for the silence of the first, and loses power meanwhile. */
     dial(ended->address, "+device");
-    pass_s(2);
+    assert_true(sim_run_until(cluster->world, has_named_new_boot, NULL, 5 * NS_PER_S));
+    sim_hold(cluster->world, B, "fe1", 4 * NS_PER_S);
+    pass_ms(5);
     sim_reactor_crash(ended->process, SIM_POWER);
-    suspend("fe1");
-    pass_ms(100);
-    resume("fe1");
 
-    struct client_host *present = boot(C, 3, token);
+    struct client_host *present = boot(A, 2, token);
     struct nbd_client *device = mount(present);
-    set_links(C, true);
-    pass_s(14);
-    set_links(C, false);
+    set_links(A, true);
+    pass_s(16);
+    set_links(A, false);
     fill(device, 0, BLOCK_SIZE, 4);
 
-    set_links(A, false);
-    shut_down(first);
     shut_down(present);
     sim_reset(cluster->world, B, "fe1");
     sim_reactor_new(cluster->world, B, MIB);
