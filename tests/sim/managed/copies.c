@@ -22,6 +22,7 @@
 
 #define MACHINES 2u
 #define LIVES_MAX 48u
+#define HANDSHAKE_MAX_NS (45 * NS_PER_S) /* A front end gives up earlier. */
 #define HEARD_NS (5 * NS_PER_S) /* Well below the silence after which a machine is replaced. */
 #define WAIT_MAX_NS (120 * NS_PER_S)
 
@@ -146,6 +147,7 @@ static void dial(struct life *l)
         frontend = &t->sim->daemon[fault_draw(&t->rng, 0, t->sim->n_daemons - 1)];
     while (frontend->node.role != ROLE_FRONTEND);
 
+    l->sent_ns = sim_now(t->sim->world);
     TEXT_SET(l->server, t->uses_certificate ? frontend->node.client_address : l->host.address);
     nbd_client_connect(&l->nbd, &(struct nbd_client_options){.address = l->server,
                                                              .export_name = t->export,
@@ -178,9 +180,13 @@ static void on_timer(struct timer *timer)
     bool is_ready = l->nbd.state == NBD_CLIENT_READY && l->nbd.n_pending == 0;
     bool is_refused = (l->nbd.flags & NBD_FLAG_READ_ONLY) || l->io.error == NBD_EPERM;
 
+    /* A server that loses power during a handshake sends no reset. A real client times out. */
+    bool is_stuck =
+        l->nbd.state != NBD_CLIENT_READY && sim_now(t->sim->world) > l->sent_ns + HANDSHAKE_MAX_NS;
+
     if (l->nbd.state == NBD_CLIENT_DOWN)
         dial(l);
-    else if (is_ready && is_refused)
+    else if (is_stuck || (is_ready && is_refused))
         nbd_client_abort(&l->nbd);
     else if (is_ready && !t->is_idle)
         send_write(l);
