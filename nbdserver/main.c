@@ -195,6 +195,7 @@ static int open_service(void *user, unsigned thread)
 {
     struct frontend *f = user;
     struct frontend_arguments *a = f->arguments;
+
     struct service_options o = {
         .book = f->node.book,
         .name = f->node.config.node.name,
@@ -216,6 +217,7 @@ static int open_service(void *user, unsigned thread)
         .tls_required = a->tls_required,
     };
     struct service_callbacks cb = {.on_stopped = stop_now, .user = f};
+
     service_init(&f->service[thread], uring_pool_reactor(f->threads, thread), &o, &cb);
     daemon_watch_loop(f->service[thread].reactor);
     return 0;

@@ -137,7 +137,7 @@ void lock_changes_follow(struct served_volume *sv, const struct label *from)
                      (to->attached_to[0] && !from->attached_to[0]);
     bool has_passed = writer_lock_may_exclude(from, to);
 
-    /* Only a command gives the next lock, maybe to the machine that has left. It must stay. */
+    /* A command may give the next lock to the same machine. Its old departure must not end it. */
     bool is_host_alone = to->attached_to[0] && !label_is(to, IS_LOCKED);
     if (is_host_alone || !writer_lock_applies(to))
         sv->departure = (struct departure){0};
